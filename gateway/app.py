@@ -152,7 +152,7 @@ class Gateway:
             and operation.name != _CREATE_BUCKET
             and (name := parse_history_bucket_name(request.bucket)) is not None
         ):
-            return await self._read_history_bucket(operation, request, http, name)
+            return await self._execute_history_read(operation, request, http, name)
         return await self._authorize_and_execute(operation, request, http, verified)
 
     def _authenticate(
@@ -226,7 +226,7 @@ class Gateway:
         finally:
             request.principal = None  # break the reference cycle through the authorizer
 
-    async def _read_history_bucket(
+    async def _execute_history_read(
         self,
         operation: Operation,
         request: S3Request,

@@ -158,7 +158,7 @@ class RequestAuthorizer:
         return with_authorizer(self.principal, source)
 
     def for_key(self, key: str, action: str, version_id: str | None = None) -> "Principal":
-        """Return the principal with an authorizer for one key listed in the request body."""
+        """Return the principal with an authorizer for one object key in the request body."""
         authorizer = RequestAuthorizer(self._context, self._request, self.principal, action)
         authorizer._fixed_key, authorizer._version_id = key, version_id
         if version_id is not None:
@@ -336,7 +336,7 @@ class RequestAuthorizer:
         return not self._is_denied(rules, action, arn)
 
     def _is_allowed_with_minio_put(self, rules: BucketAccessRules, action: str, arn: str) -> bool:
-        """Apply MinIO's rule that s3:PutObject includes tags and an ACL that shares nothing."""
+        """Apply MinIO's rule that s3:PutObject also permits setting tags and a private ACL."""
         if action == "s3:PutObjectAcl" and self._has_private_acl():
             return True
         if self._is_action_permitted(rules, action, arn, None):
@@ -362,7 +362,7 @@ class RequestAuthorizer:
         return principal.account_id == rules.owner and has_minio_policy(principal)
 
     def _follows_only_minio_rules(self, rules: BucketAccessRules) -> bool:
-        """Return whether MinIO's rules apply, and none of the caller's policies has AWS's meaning."""
+        """Return whether MinIO's rules apply and the caller has no AWS-style policy."""
         return self._follows_minio_rules(rules) and all(
             each.is_from_minio for each in self.principal.policies
         )
@@ -375,7 +375,7 @@ class RequestAuthorizer:
     def _is_implicitly_allowed_by_minio(
         self, rules: BucketAccessRules, action: str, arn: str, tags: Tags = ()
     ) -> bool:
-        """Return whether an action that MinIO does not check with this request may go ahead.
+        """Return whether to allow an extra action because MinIO needs no permission for it.
 
         An explicit Deny still prevents it, as does a session policy with AWS's meaning.
         """

@@ -125,7 +125,7 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
         header = _HEADER_BY_CONDITION_KEY.get(key)
         if header is not None:
             return _as_condition_values(
-                self._header(header) or self._encryption_update_value(header)
+                self._header(header) or self._encryption_header_from_body(header)
             )
         rule = _COMPUTED_KEYS.get(key)
         return None if rule is None else rule(self)
@@ -135,8 +135,8 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
             return self.upload_headers.get(name)
         return self.request.get_header(name)
 
-    def _encryption_update_value(self, name: str) -> str | None:
-        """Return the value that an UpdateObjectEncryption body gives for an encryption header."""
+    def _encryption_header_from_body(self, name: str) -> str | None:
+        """Return an encryption condition key's value from an UpdateObjectEncryption body."""
         request = self.request
         if (
             name not in (ENCRYPTION_HEADER, KEY_ID_HEADER)

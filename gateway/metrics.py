@@ -70,7 +70,7 @@ class RequestCounts(msgspec.Struct, array_like=True):
     """Requests that failed because the stored data could not be read."""
 
     def operation(self, name: str) -> OperationCounts:
-        """Return the counters for an operation in the registry, creating them on first use."""
+        """Return the counters of the S3 operation `name`, creating them on first use."""
         counts = self.operations.get(name)
         if counts is None:
             counts = OperationCounts({}, Histogram.empty(), Histogram.empty())

@@ -55,13 +55,13 @@ class MinioHealth:
             return S3Response(412)
         async with self._lock:
             if self._context.clock.monotonic() >= self._checked_at + _RESULT_CACHE_TTL_SECONDS:
-                self._availability = await self._check()
+                self._availability = await self._check_availability()
                 self._checked_at = self._context.clock.monotonic()
         reads_work, writes_work = self._availability
         is_healthy = reads_work and (writes_work or request.key == _READ_HEALTH_PATH)
         return S3Response(200 if is_healthy else 503)
 
-    async def _check(self) -> _Availability:
+    async def _check_availability(self) -> _Availability:
         try:
             async with asyncio.timeout(_METADATA_TIMEOUT_SECONDS):
                 await self._context.metadata.metastore.get_many([keys.MAP_CURRENT])

@@ -102,7 +102,7 @@ def parse_source_version_uuid(request: S3Request) -> bytes:
 
 
 def with_source_version(cause: EventCause, source_version: bytes) -> EventCause:
-    """Return `cause` with its replica version ID derived from MinIO's version UUID."""
+    """Return the write's event details with a replica version ID derived from MinIO's UUID."""
     if cause.replica is None or not source_version:
         return cause
     version_id = make_version_id(order_from_version_id(cause.replica.version_id), source_version)

@@ -43,16 +43,16 @@ class RouteMatch:
     query: tuple[str, ...] = ()
     headers: tuple[str, ...] = ()
     absent_headers: tuple[str, ...] = ()
-    """Headers that rule the operation out."""
+    """Headers that a request must not have in order to match this route."""
 
 
 @dataclass(frozen=True, slots=True)
 class Operation:
     """An entry in the registry of S3 operations.
 
-    The pipeline attaches an authorizer (`gateway.authorization`) to the principal unless the
-    request is on the owner fast path. Handlers read buckets and objects through `Context.metadata`,
-    which calls the authorizer on what it has read.
+    The pipeline attaches an authorizer (`gateway.authorization`) to the principal unless the caller
+    is a root on its own bucket. Handlers read buckets and objects through `Context.metadata`, which
+    calls the authorizer on what it has read.
     """
 
     name: str

@@ -27,7 +27,7 @@ must not be executed on the resource itself.
 _ALL_PARAMETERS: Final = _ORDINARY_PARAMETERS.union(
     ("cursor", "id", "metadata", "ping", "suffix", "wait")
 )
-"""The parameters that may be empty in a read, or in a write that names its subresource."""
+"""Query parameters that may lack a value in a read, or in a write to a subresource like `?acl`."""
 _UPLOAD_PARAMETERS: Final = frozenset({"partNumber", "uploadId"})
 
 _EXTENSION_PARAMETERS: Final = {
@@ -35,7 +35,7 @@ _EXTENSION_PARAMETERS: Final = {
     ResourceKind.BUCKET: frozenset({"events", "replication-metrics"}),
     ResourceKind.OBJECT: frozenset({"append", "lambdaArn"}),
 }
-"""Parameters that select an operation of another S3 server, and are known only on one resource."""
+"""Query parameters that select other vendors' S3 extensions, each on only one kind of resource."""
 
 _SDK_HEADER: Final = "amz-sdk-invocation-id"
 """A header that the AWS SDKs send with every request."""

@@ -1,4 +1,4 @@
-"""Identifies the code that a process runs, so that mixed versions can be detected, and pins it.
+"""Identifies a process's build to detect mixed versions, and shields its imports from upgrades.
 
 The package version is not enough: builds from different commits may have the same one.
 """
@@ -22,7 +22,7 @@ EARLIER_RELEASE_BUILD_ID = "an earlier release"
 DATABASE_ROLE_SUFFIX = "+database"
 """The suffix of the role that a gateway or keeper reports if it was started with `--metadata`."""
 COMMAND_ROLE = "admin"
-"""The role of `ostraka admin` commands, and of other connections that nodes must not count."""
+"""The role of `ostraka admin` commands and other connections that nodes do not list as clients."""
 _ROOT = os.path.dirname(os.path.dirname(__file__))
 _PACKAGES = ("placement", "storage_node", "gateway", "ops")
 _FEATURE_LEVEL_PATTERN = re.compile(r"\+f([0-9]{1,9})\.")

@@ -83,17 +83,17 @@ class _PlacementSimulation:
         self._width = width
         self._partitions = partitions
         is_cached = partitions * len(ranking.drives) <= _CACHED_DRAWS_MAX
-        self._draws = list(self._generate_draws()) if is_cached else None
+        self._draws = list(self._generate_hashes()) if is_cached else None
 
     def count_partitions(self, effective_weights: _Weights) -> NDArray[np.float64]:
         """Return how many partitions each drive would hold with these effective weights."""
         counts = np.zeros(len(self.ranking.drives), dtype=np.int64)
-        for draws in self._draws if self._draws is not None else self._generate_draws():
-            columns, _ = self.ranking.leading_columns(draws / effective_weights, self._width)
+        for draws in self._draws if self._draws is not None else self._generate_hashes():
+            columns, _ = self.ranking.top_ranked_columns(draws / effective_weights, self._width)
             counts += np.bincount(columns.ravel(), minlength=len(counts))
         return counts.astype(np.float64)
 
-    def _generate_draws(self) -> Iterator[Floats]:
+    def _generate_hashes(self) -> Iterator[Floats]:
         rows = max(4 * HASHES_PER_BLOCK // len(self.ranking.drives), 1)
         for start in range(0, self._partitions, rows):
             yield self.ranking.draws(range(start, min(start + rows, self._partitions)))

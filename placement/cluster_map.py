@@ -29,9 +29,10 @@ BOUND_FRAGMENTS_VERSION = 3
 """Format version of a balanced map whose fragment checksums are bound to their position. Release
 0.1.0 must reject it, because it would treat those fragments as corrupt."""
 BUCKET_HISTORY_VERSION = 4
-"""The version byte that precedes a map once a bucket has had history. Every process reads the map
-when it starts, so this shuts out earlier releases. Their keepers would neither repair nor move what
-the history retains, and would replace the bucket's record with a copy from before it had history."""
+"""The cluster map's version byte once any bucket has had history. Every process reads the map when
+it starts, so this shuts out earlier releases. Their keepers would neither repair nor move what the
+history retains, and would replace the bucket's record with a copy from before it had history.
+"""
 
 
 class _StoredMap(msgspec.Struct, frozen=True, array_like=True):

@@ -16,7 +16,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from placement.cluster_map import ClusterMap, MapDrive
-from placement.hashing import DriveRanking, PrefixTable, takes_writes
+from placement.hashing import DriveRanking, TopDrivesCache, takes_writes
 from placement.ids import DriveId
 from placement.schemes import Scheme, widest_scheme_that_fits
 
@@ -133,7 +133,9 @@ class _PartitionTable:
         self._rows_of = [array("I") for _ in drives]
         numbers = {drive.slot: number for number, drive in enumerate(field.drives)}
         uses_all_drives = all(scheme.width == len(drives) for scheme in schemes)
-        rows = PrefixTable(field, 1 if uses_all_drives else partition_count).all_rows(self._width)
+        rows = TopDrivesCache(field, 1 if uses_all_drives else partition_count).all_rows(
+            self._width
+        )
         if len(schemes) == 1:  # Only the set of drives matters, and few drives form few sets.
             rows = list({tuple(sorted(slots)) for slots in rows})
         for row, slots in enumerate(rows):

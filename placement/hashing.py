@@ -14,7 +14,7 @@ The map's lineage determines which shard of a blob a drive holds. A drive that i
 in two successive maps keeps its shard index, and new drives take the free indexes. Otherwise one
 new drive would shift the index of every drive ranked after it and move nearly every shard.
 
-Only the first few drives of each order are cached, as slots in one flat array (`PrefixTable`). The
+Only the first few drives of each order are cached, in one flat slot array (`TopDrivesCache`). The
 rest of an order is computed whenever a caller reads that far (`DriveOrder`).
 """
 
@@ -35,22 +35,22 @@ if TYPE_CHECKING:
     from placement.partition_tables import BulkRanking
 
 _HASH_INPUT_PREFIX = struct.Struct("<4sI")
-"""The hash input starts with the domain and the partition. The slot follows as four bytes."""
+"""The start of the hash input: a fixed tag and the partition. The drive's 4-byte slot follows."""
 HASH_DOMAIN = b"ost1"
 _HASH_TO_FRACTION_DIVISOR = float(1 << 53)
 _digest = xxhash.xxh3_64_intdigest
 _PARTITION_BITS_MAX = 16
 SPREAD_DRIVES_MAX = 64
-"""The number of leading drives in an order that are spread over failure domains. It exceeds the
+"""How many of a partition's top-ranked drives are spread over failure domains. It exceeds the
 widest scheme, 32+16.
 """
 PREFIX_LENGTH_MIN = 20
 """The number of leading drives that are cached for each partition. It is enough for the widest
 default scheme, 10+4. Wider schemes get longer prefixes."""
 CACHED_SPARES_MIN = 4
-"""The cached prefix of an order holds at least this many spares after the preferred drives."""
+"""The fewest spare drives that are cached for a partition, after its preferred drives."""
 NUMPY_DRIVES_MIN = 64
-"""With at least this many drives, prefixes are computed with numpy, a block at a time."""
+"""With at least this many drives, numpy ranks them for a block of partitions at a time."""
 NUMPY_HASHES_MIN = 1 << 17
 """The number of hashes from which ranking all partitions is worth the cost of loading numpy."""
 HASHES_PER_BLOCK = 1 << 15
@@ -80,7 +80,7 @@ class Placement:
         self.map = cluster
         self._shift = _PARTITION_BITS_MAX + 1 - cluster.partition_count.bit_length()
         self._maps = (*ancestors, cluster)
-        self._tables: list[PrefixTable] = []
+        self._tables: list[TopDrivesCache] = []
         """The table of each map in `_maps`. Maps that rank their drives alike share a table."""
         reusable = [] if known is None else known._tables  # noqa: SLF001 - same class
         for each in self._maps:
@@ -148,7 +148,7 @@ class Placement:
         return [{drive.slot: drive for drive in cluster.drives} for cluster in self._maps]
 
     def _preferred_slots_by_epoch(self, partition: Partition, width: int) -> list[Sequence[Slot]]:
-        """Return the slot for each shard index under each map of the lineage, oldest first."""
+        """Return each shard's drive slot under each ancestor map and this one, oldest first."""
         by_epoch: list[Sequence[Slot]] = []
         previous = None
         for table in self._tables:
@@ -181,7 +181,7 @@ class DriveOrder(Sequence[MapDrive]):
         self,
         preferred: tuple[MapDrive, ...],
         partition: Partition,
-        table: "PrefixTable",
+        table: "TopDrivesCache",
         writable: dict[Slot, MapDrive],
         draining: "DriveRanking | None",
     ) -> None:
@@ -212,10 +212,10 @@ class DriveOrder(Sequence[MapDrive]):
     def __getitem__(self, index: int | slice) -> MapDrive | tuple[MapDrive, ...]:
         positions = range(len(self))[index]
         if isinstance(positions, int):
-            return self._first(positions + 1)[positions]
+            return self._first_drives(positions + 1)[positions]
         if positions.step < 0:
             return tuple(self)[index]
-        return self._first(positions.stop)[positions.start : positions.stop : positions.step]
+        return self._first_drives(positions.stop)[positions.start : positions.stop : positions.step]
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, DriveOrder | tuple):
@@ -224,24 +224,28 @@ class DriveOrder(Sequence[MapDrive]):
 
     __hash__ = None  # type: ignore[assignment]
 
-    def _first(self, count: int) -> tuple[MapDrive, ...]:
+    def _first_drives(self, count: int) -> tuple[MapDrive, ...]:
         """Return at least the first `count` drives."""
         if count <= len(self._preferred):
             return self._preferred
         return tuple(itertools.islice(self, count))
 
 
-def _find_or_create_table(cluster: ClusterMap, known: Iterable["PrefixTable"]) -> "PrefixTable":
+def _find_or_create_table(
+    cluster: ClusterMap, known: Iterable["TopDrivesCache"]
+) -> "TopDrivesCache":
     drives = [drive for drive in cluster.drives if takes_writes(drive)]
-    table = PrefixTable(DriveRanking(drives), cluster.partition_count)
+    table = TopDrivesCache(DriveRanking(drives), cluster.partition_count)
     return next((other for other in known if other.has_same_rows(table)), table)
 
 
 def _preserve_shard_indexes(
     ranked: Sequence[Slot], previous: Sequence[Slot], width: int
 ) -> list[Slot]:
-    """Arrange the slots of `ranked` so that each keeps the index it had in `previous`. New slots
-    take the free indexes in order."""
+    """Order the drive slots in `ranked` so that each keeps its shard index from `previous`.
+
+    New slots take the free indexes in order.
+    """
     newcomers = iter([slot for slot in ranked if slot not in previous])
     slots = [
         previous[i] if i < len(previous) and previous[i] in ranked else next(newcomers, None)
@@ -259,15 +263,15 @@ def _is_draining(drive: MapDrive) -> bool:
     return drive.state is DriveState.DRAINING and drive.weight > 0
 
 
-class _Prefixes(NamedTuple):
-    """The contents of a `PrefixTable`: `length` slots per partition, and which rows are valid."""
+class _TopDriveRows(NamedTuple):
+    """The slots of each partition's `length` top-ranked drives, and which rows are computed."""
 
     length: int
     slots: "array[int]"
     is_computed: bytearray
 
 
-class PrefixTable:
+class TopDrivesCache:
     """Caches the slots of each partition's leading drives by rank, in 40 bytes per partition.
 
     Several threads may use a table at once: a row is written before it is flagged as computed.
@@ -279,16 +283,16 @@ class PrefixTable:
         drives = ranking.drives
         self._typecode = "I" if drives and drives[-1].slot >= 1 << 16 else "H"
         self._block_rows = 1 << max(HASHES_PER_BLOCK // max(len(drives), 1), 8).bit_length()
-        self._prefixes: _Prefixes | None = None
+        self._prefixes: _TopDriveRows | None = None
 
-    def has_same_rows(self, other: "PrefixTable") -> bool:
+    def has_same_rows(self, other: "TopDrivesCache") -> bool:
         return self.partition_count == other.partition_count and self.ranking.ranks_like(
             other.ranking
         )
 
     def prefix(self, partition: Partition, width: int) -> Sequence[Slot]:
-        """Return a partition's first `width` slots and a few more, as far as there are drives."""
-        length, slots, is_computed = prefixes = self._prefixes_for(width)
+        """Return the slots of a partition's `width` top-ranked drives, and of a few spares."""
+        length, slots, is_computed = prefixes = self._rows_for_width(width)
         if not is_computed[partition]:
             if len(self.ranking.drives) >= NUMPY_DRIVES_MIN and length <= SPREAD_DRIVES_MAX:
                 self._compute_block(prefixes, partition)
@@ -297,8 +301,8 @@ class PrefixTable:
         return slots[partition * length : (partition + 1) * length]  # type: ignore[return-value]
 
     def all_rows(self, width: int) -> list[tuple[Slot, ...]]:
-        """Return the first `width` slots of every partition."""
-        length, slots, is_computed = prefixes = self._prefixes_for(width)
+        """Return the map slots of every partition's `width` top-ranked drives."""
+        length, slots, is_computed = prefixes = self._rows_for_width(width)
         is_bulk = (
             len(self.ranking.drives) * self.partition_count >= NUMPY_HASHES_MIN
             and length <= SPREAD_DRIVES_MAX
@@ -310,28 +314,30 @@ class PrefixTable:
         columns = [slots[rank::length] for rank in range(min(width, length))]
         return list(zip(*columns, strict=True)) if columns else [()] * self.partition_count
 
-    def _prefixes_for(self, width: int) -> _Prefixes:
-        """Return the cached prefixes, after replacing them if they are too short for `width`."""
+    def _rows_for_width(self, width: int) -> _TopDriveRows:
+        """Return the cached drive rankings, replacing them if they are too short for `width`."""
         prefixes, drives = self._prefixes, len(self.ranking.drives)
         wanted = width + CACHED_SPARES_MIN
         if prefixes is None or (prefixes.length < wanted and prefixes.length < drives):
             length = min(max(wanted, PREFIX_LENGTH_MIN), drives)
             slots = array(self._typecode, [0]) * (length * self.partition_count)
-            prefixes = self._prefixes = _Prefixes(length, slots, bytearray(self.partition_count))
+            prefixes = self._prefixes = _TopDriveRows(
+                length, slots, bytearray(self.partition_count)
+            )
         return prefixes
 
-    def _compute_row(self, prefixes: _Prefixes, partition: Partition) -> None:
+    def _compute_row(self, prefixes: _TopDriveRows, partition: Partition) -> None:
         length, slots, is_computed = prefixes
         row = [drive.slot for drive in self.ranking.order(partition)[:length]]
         slots[partition * length : (partition + 1) * length] = array(self._typecode, row)
         is_computed[partition] = True
 
-    def _compute_block(self, prefixes: _Prefixes, partition: Partition) -> None:
-        """Compute the rows of the block that contains `partition`, many times faster than singly."""
+    def _compute_block(self, prefixes: _TopDriveRows, partition: Partition) -> None:
+        """Rank the drives for the whole block around `partition`, far faster than one by one."""
         length, slots, is_computed = prefixes
         first = partition - partition % self._block_rows
         end = min(first + self._block_rows, self.partition_count)
-        block, near_ties = self.ranking.bulk.leading_slots(range(first, end), length)
+        block, near_ties = self.ranking.bulk.top_ranked_slots(range(first, end), length)
         for row in near_ties:
             order = self.ranking.order(Partition(first + row))
             block[row] = [drive.slot for drive in order[:length]]
@@ -348,8 +354,8 @@ class DriveRanking:
         self._draws = [
             (drive.slot.to_bytes(4, "little"), drive.effective_weight) for drive in self.drives
         ]
-        zones = _assign_numbers(drive.zone for drive in self.drives)
-        hosts = _assign_numbers((drive.zone, drive.host) for drive in self.drives)
+        zones = _number_domains(drive.zone for drive in self.drives)
+        hosts = _number_domains((drive.zone, drive.host) for drive in self.drives)
         self.zones = [zones[drive.zone] for drive in self.drives]
         """The zone number of each drive."""
         self.hosts = [hosts[drive.zone, drive.host] for drive in self.drives]
@@ -434,5 +440,5 @@ class DriveRanking:
 K = TypeVar("K", bound=Hashable)
 
 
-def _assign_numbers(names: Iterable[K]) -> dict[K, int]:
+def _number_domains(names: Iterable[K]) -> dict[K, int]:
     return {name: number for number, name in enumerate(dict.fromkeys(names))}

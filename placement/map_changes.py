@@ -36,7 +36,7 @@ def weight_for_capacity(capacity_bytes: int) -> float:
 
 
 def scale_weights_to_capacity(cluster: ClusterMap, mean_capacity_bytes: float) -> ClusterMap:
-    """Rescale all weights to the unit of `weight_for_capacity`, for later drives' sake. No shard moves."""
+    """Rescale all weights to the unit of `weight_for_capacity`, which new drives will use."""
     mean = sum(drive.weight for drive in cluster.drives) / max(len(cluster.drives), 1)
     if mean <= 0 or mean_capacity_bytes <= 0:
         return cluster
@@ -101,7 +101,7 @@ def add_drives(
     )
     # One place in the list of open epochs stays free, for marking the lost drives out.
     if usable >= current.scheme.width or len(current.open_epochs) >= OPEN_EPOCHS_MAX - 1:
-        _require_no_open_epochs(current)
+        _require_moves_finished(current)
     return _advance_epoch(current, rebalance_with_drives(current, drives))
 
 
@@ -146,7 +146,7 @@ def return_to_service(current: ClusterMap, drive_ids: Collection[DriveId]) -> Cl
     """
     _require_in_map(current, drive_ids)
     if len(current.open_epochs) > OPEN_EPOCHS_MAX // 2:
-        _require_no_open_epochs(
+        _require_moves_finished(
             current
         )  # A flapping drive must not push an open epoch off the list.
     return _with_drives(current, _with_state(current, drive_ids, DriveState.UP), waits=False)
@@ -162,7 +162,7 @@ def remove(current: ClusterMap, drive_ids: Collection[DriveId]) -> ClusterMap:
                 "drive_not_drained",
                 drive=drive.drive_id.hex(),
             )
-    _require_no_open_epochs(current)
+    _require_moves_finished(current)
     left = tuple(drive for drive in current.drives if drive.drive_id not in drive_ids)
     return dataclasses.replace(current, epoch=Epoch(current.epoch + 1), drives=left)
 
@@ -211,7 +211,7 @@ def balance(current: ClusterMap) -> ClusterMap:
 
     This upgrades older maps, and corrects imbalance left by scheme changes or lost drives.
     """
-    _require_no_open_epochs(current)
+    _require_moves_finished(current)
     after = balance_map(current)
     if after == current:
         raise MapChangeError("the map is already balanced", "already_balanced")
@@ -220,7 +220,7 @@ def balance(current: ClusterMap) -> ClusterMap:
 
 def reweight(current: ClusterMap, capacities: Mapping[DriveId, int]) -> ClusterMap:
     """Return a map weighted by `capacities`, which must give the size of every drive in use."""
-    _require_no_open_epochs(current)
+    _require_moves_finished(current)
     used = [drive for drive in current.drives if drive.state is DriveState.UP]
     for drive in used:
         if not capacities.get(drive.drive_id):
@@ -244,7 +244,7 @@ def reweight(current: ClusterMap, capacities: Mapping[DriveId, int]) -> ClusterM
 
 
 def close_earlier_epochs(current: ClusterMap) -> ClusterMap:
-    """Return a map whose earlier epochs are no longer searched, once all moves are verified."""
+    """Return a map that stops readers from searching earlier maps, once all shards have moved."""
     return dataclasses.replace(current, epoch=Epoch(current.epoch + 1), open_epochs=())
 
 
@@ -300,7 +300,7 @@ def failure_domain_of(cluster: ClusterMap, drive: MapDrive) -> tuple[str, ...]:
     return (drive.zone, drive.host, drive.drive_id.hex())
 
 
-def auto_out_blocker(current: ClusterMap, lost: Collection[DriveId]) -> str | None:
+def why_cannot_mark_out(current: ClusterMap, lost: Collection[DriveId]) -> str | None:
     """Return why the lost drives cannot be marked out automatically, or None if they can."""
     lost_drives = [drive for drive in current.drives if drive.drive_id in lost]
     if len({failure_domain_of(current, drive) for drive in lost_drives}) > 1:
@@ -321,7 +321,7 @@ def _with_drives(
     """
     if not waits:
         return _advance_epoch(current, dataclasses.replace(current, drives=tuple(drives)))
-    _require_no_open_epochs(current)
+    _require_moves_finished(current)
     return _advance_epoch(current, rebalance_with_drives(current, drives))
 
 
@@ -334,7 +334,7 @@ def _advance_epoch(current: ClusterMap, after: ClusterMap) -> ClusterMap:
     )
 
 
-def _require_no_open_epochs(current: ClusterMap) -> None:
+def _require_moves_finished(current: ClusterMap) -> None:
     if current.open_epochs:
         raise MapChangeError(
             "shards are still being moved after the last change: wait for it to end",

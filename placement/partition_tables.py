@@ -1,4 +1,4 @@
-"""Computes the leading drives of many partitions at once with numpy.
+"""Computes the highest-ranked drives for shard placement, for many partitions at once with numpy.
 
 A map with hundreds of drives needs millions of draws (hashes of a partition and a drive's slot),
 which take a fraction of a second when vectorized. The results match `placement.hashing` exactly;
@@ -31,7 +31,7 @@ NEAR_TIE_TOLERANCE = 1e-12
 
 
 class BulkRanking:
-    """Finds the first drives in the orders of many partitions, without ranking all drives.
+    """Finds the highest-ranked drives of many placement partitions, without ranking all drives.
 
     Its arrays have one row per partition and one column per drive, in the order of `self.drives`.
     A prefix may be at most `placement.hashing.SPREAD_DRIVES_MAX` drives long.
@@ -62,18 +62,18 @@ class BulkRanking:
         """Return each drive's unweighted placement hash for each of these partitions."""
         slot_count = (int(self._slots.max()) | 63) + 1
         if slot_count > 2 * len(self._slots):
-            return _exponential_draws(self._domain, partitions, self._slots)
-        return _draws_of_all_slots(self._domain, partitions, slot_count).take(self._slots, axis=1)
+            return _exponential_hashes(self._domain, partitions, self._slots)
+        return _hashes_of_all_slots(self._domain, partitions, slot_count).take(self._slots, axis=1)
 
-    def leading_slots(self, partitions: range, length: int) -> tuple[Integers, list[int]]:
-        """Return each partition's first `length` slots, and the rows that contain a near tie."""
-        columns, near_ties = self.leading_columns(self.draws(partitions) / self._weights, length)
+    def top_ranked_slots(self, partitions: range, length: int) -> tuple[Integers, list[int]]:
+        """Return each partition's `length` top-ranked drives, and the rows with a near tie."""
+        columns, near_ties = self.top_ranked_columns(self.draws(partitions) / self._weights, length)
         return self._slots[columns], near_ties
 
-    def leading_columns(self, weighted: Floats, length: int) -> tuple[Integers, list[int]]:
-        """Return each row's first `length` columns, and the rows that contain a near tie.
+    def top_ranked_columns(self, weighted: Floats, length: int) -> tuple[Integers, list[int]]:
+        """Return each partition's top `length` drives as columns, and the rows with a near tie.
 
-        `weighted` holds the weighted draws, and is overwritten.
+        `weighted` holds the weighted placement hashes, and is overwritten.
         """
         # Positive floats sort like their bit patterns. With the column in the lowest bits, a
         # minimum or a sorted value also identifies its drive.
@@ -85,7 +85,7 @@ class BulkRanking:
             in_order = leading = np.sort(keys, axis=1)[:, : length + 1]
         else:
             # One more drive per host than can be chosen reveals a near tie with the last choice.
-            keys, hosts = self._best_of_each_host(keys, self._drives_per_host(length) + 1)
+            keys, hosts = self._best_of_each_host(keys, self._max_drives_per_host(length) + 1)
             order = np.argsort(keys, axis=1)
             in_order = np.take_along_axis(keys, order, axis=1)
             positions = _spread_over_zones_and_hosts(order, self._host_zones[hosts], hosts)
@@ -93,8 +93,8 @@ class BulkRanking:
         near = np.diff(in_order, axis=1) <= int(NEAR_TIE_TOLERANCE * (1 << 53)) + 2 * mask
         return leading[:, :length] & mask, np.flatnonzero(near.any(axis=1)).tolist()
 
-    def _drives_per_host(self, length: int) -> int:
-        """Return the most drives that one host can have among the first `length` of an order."""
+    def _max_drives_per_host(self, length: int) -> int:
+        """Return the most drives that one host can have in a partition's top `length` drives."""
 
         def zone_sizes(per_host: int) -> Integers:
             return np.bincount(self._host_zones, np.minimum(self._host_sizes, per_host))
@@ -104,7 +104,7 @@ class BulkRanking:
         return next(n for n in limits if (zone_sizes(n) >= np.minimum(sizes, per_zone)).all())
 
     def _best_of_each_host(self, keys: Integers, count: int) -> tuple[Integers, Integers]:
-        """Return the `count` lowest keys of each host in every row, and each new column's host."""
+        """Return each host's `count` lowest sort keys per partition, and each column's host."""
         mask, sizes = self._column_mask, self._host_sizes
         if count >= sizes.max():
             return keys, np.repeat(np.arange(len(sizes)), sizes)
@@ -117,12 +117,12 @@ class BulkRanking:
 
 
 @lru_cache(maxsize=1)
-def _draws_of_all_slots(domain: bytes, partitions: range, slot_count: int) -> Floats:
-    """Hash every (partition, slot) pair. Cached, because successive maps need the same hashes."""
-    return _exponential_draws(domain, partitions, np.arange(slot_count))
+def _hashes_of_all_slots(domain: bytes, partitions: range, slot_count: int) -> Floats:
+    """Hash every (partition, drive) pair. Cached, as successive cluster maps reuse the hashes."""
+    return _exponential_hashes(domain, partitions, np.arange(slot_count))
 
 
-def _exponential_draws(domain: bytes, partitions: range, slots: Integers) -> Floats:
+def _exponential_hashes(domain: bytes, partitions: range, slots: Integers) -> Floats:
     """Hash each (partition, slot) pair to an exponentially distributed number.
 
     The result has one row per partition and one column per slot, and is not weighted.
@@ -165,7 +165,7 @@ def _hash_partition_slot_pairs(domain: bytes, partitions: _Uint64s, slots: _Uint
 
 
 def _spread_over_zones_and_hosts(order: Integers, zone_of: Integers, host_of: Integers) -> Integers:
-    """Return the positions in each row of `order`, rearranged to spread over zones and hosts.
+    """Reorder each partition's ranking of drives to spread over zones and hosts, as positions.
 
     The result matches `placement.hashing`. Let a drive be the r-th of its host by draw, and the
     z-th of its zone by (r, draw). The result is sorted by (z, r, draw). Hosts and zones have the

@@ -26,7 +26,7 @@ class RecoverySpeed(StrEnum):
 DEFAULT_RECOVERY_SPEED: Final = RecoverySpeed.NORMAL
 
 _CHECKSUM_ROOM_BYTES = 4096
-"""Added to each step size, so that a round amount of data fits together with its checksums."""
+"""Extra bytes per background read or write, so that a round amount of data fits with checksums."""
 _LIMITS_BY_SPEED: Final = {
     RecoverySpeed.LOW: (0.1, (256 << 10) + _CHECKSUM_ROOM_BYTES),
     RecoverySpeed.NORMAL: (0.25, (512 << 10) + _CHECKSUM_ROOM_BYTES),

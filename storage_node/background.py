@@ -31,7 +31,7 @@ BYTES_PER_DISK_ACCESS = 1 << 20
 class BackgroundRequests:
     """Runs a node's shard operations as background work of one priority.
 
-    The drives of a request work independently of each other. A drive that is offline takes no turn.
+    The drives of a request work independently of each other. Offline drives are not waited for.
     """
 
     def __init__(self, node: Node, priority: int) -> None:

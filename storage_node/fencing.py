@@ -15,12 +15,12 @@ from placement.ids import BlobId
 from storage_node.interface import ALL_BLOB_ID_FIRST_BYTES
 
 
-class TermEnded(PlacementError):
+class StaleLeader(PlacementError):
     """A delete was rejected without effect, because another keeper has since become the leader."""
 
 
 class FencingTerms:
-    """Tracks the newest leadership term announced by a keeper, for each first byte of a blob id."""
+    """Tracks the newest fencing token (term) of the keepers, for each first byte of a blob id."""
 
     def __init__(self) -> None:
         self._newest = [0] * len(ALL_BLOB_ID_FIRST_BYTES)
@@ -28,7 +28,7 @@ class FencingTerms:
         """An event for each delete in progress, which is set when the delete ends."""
 
     async def begin(self, term: int, first_bytes: range) -> None:
-        """Announce a keeper's leadership term for the blobs whose ids start with `first_bytes`.
+        """Set a new leader's fencing token for the blobs whose ids start with `first_bytes`.
 
         Returns once the deletes that are already in progress have finished.
         """
@@ -39,13 +39,13 @@ class FencingTerms:
 
     @asynccontextmanager
     async def within(self, term: int, blobs: Iterable[BlobId]) -> AsyncIterator[None]:
-        """Run a delete under a keeper's leadership term. New terms wait until the block ends.
+        """Guard a delete with a keeper's fencing token. New leaders wait until the block ends.
 
-        Raises TermEnded if a later term has begun for one of the blobs.
+        Raises StaleLeader if a later term has begun for one of the blobs.
         """
         newest = max((self._newest[blob[0]] for blob in blobs), default=0)
         if term < newest:
-            raise TermEnded(
+            raise StaleLeader(
                 "the request comes from a keeper that is no longer the leader"
                 f" (its leadership term is {term}; the current one is {newest})"
             )

@@ -31,7 +31,7 @@ without reading envelopes.
 SEGMENT_SHARD_SIZE_BYTES_MAX = 128 << 10
 """The largest shard that `put` appends to a segment. Larger shards are stored as separate files."""
 ROUTINE_PRIORITY: Final = LAST_PRIORITY
-"""The default priority of background calls, such as those of the scrub and the sweep."""
+"""The default priority of background calls, such as those of the scrub and the orphan scan."""
 MOVE_PRIORITY: Final = ROUTINE_PRIORITY - 1
 """The priority of shard moves. Rebuilds go first: their priority is the blob's loss tolerance."""
 BLOB_IDS_END = b"\xff" * 18
@@ -335,7 +335,7 @@ class NodeInterface(Protocol):
         ...
 
     async def begin_term(self, term: int, first_bytes: range = ALL_BLOB_ID_FIRST_BYTES) -> None:
-        """Announce a keeper's leadership term for the blobs whose ids start with `first_bytes`.
+        """Set a new leader's fencing token for the blobs whose ids start with `first_bytes`.
 
         When this call returns, no `delete_surplus` of an earlier term is running for those blobs,
         and later ones are rejected. The node forgets the term at a restart, which also closes any
@@ -346,7 +346,7 @@ class NodeInterface(Protocol):
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]
     ) -> tuple[ShardOutcome, ...]:
-        """Delete redundant shards of live blobs on behalf of the repair leader of `term`.
+        """Delete extra copies of live blobs' shards. `term` is the keeper's fencing token.
 
         Raises `Superseded` if a later term has begun for one of the blobs, because the other copies
         that the caller saw may no longer exist.

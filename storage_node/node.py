@@ -210,7 +210,7 @@ class Node:
 
     @property
     def slots(self) -> dict[Slot, DriveId | None]:
-        """Return each slot's drive id, even if offline, or None if it was never created."""
+        """Return the ids of all configured drives, even offline ones. Uncreated ones have None."""
         return self._supervisor.slots
 
     def is_in_place(self, drive_id: DriveId) -> bool:
@@ -344,9 +344,9 @@ class Node:
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]
     ) -> tuple[ShardOutcome, ...]:
-        """Delete extra copies of shards for the repair leader of `term`.
+        """Delete extra copies of shards. `term` is the calling keeper's fencing token.
 
-        Raises NodeBusy, or TermEnded if another keeper has become the leader. A new leader has to
+        Raises NodeBusy, or StaleLeader if another keeper has become the leader. A new leader has to
         wait until the deletes finish, even if the caller stops waiting.
         """
         within = AsyncExitStack()
@@ -362,7 +362,7 @@ class Node:
     async def _append_markers(
         self, kind: RecordKind, records: Sequence[tuple[Drive, bytes, tuple[int, int]]]
     ) -> list[ShardOutcome]:
-        """Append tombstones or damage marks, given as (drive, key, target)."""
+        """Append records that mark shards as deleted or damaged, given as (drive, key, target)."""
         ticket, settled = make_awaitable_outcomes(len(records))
         self._committer.submit(
             [

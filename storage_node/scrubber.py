@@ -20,8 +20,8 @@ from storage_node.drive.segments import segment_path
 from storage_node.drive.shard_verification import (
     VerifiedRecord,
     envelope_of_file,
+    make_range_reader,
     read_range,
-    reader_of,
     verify_records,
     verify_whole_file,
 )
@@ -84,7 +84,7 @@ class DriveScrubber:
         drive, result = self._drive, self._result
         try:
             while drive.suspects and not self._must_stop():
-                await self._check_suspect(drive.suspects.popleft())
+                await self._recheck_suspect_shard(drive.suspects.popleft())
             if not result.position.are_segments_done:
                 await self._scrub_segments()
             if result.position.are_segments_done:
@@ -195,7 +195,7 @@ class DriveScrubber:
                 if key == record.key and entry[:4] == expected and envelope is not None:
                     self._count_verified_shard(key, entry.length, envelope)
                 elif key == record.key or is_here:
-                    await self._check_suspect(key)
+                    await self._recheck_suspect_shard(key)
                     if is_here:
                         self._count_verified_shard(key, record.payload_length)
 
@@ -276,11 +276,11 @@ class DriveScrubber:
     async def _scrub_entry(self, key: bytes, entry: IndexEntry) -> bool:
         """Verify a shard, unless the segment scan already did. Return False if time runs out."""
         if not entry.is_plausible:
-            await self._check_suspect(key)
+            await self._recheck_suspect_shard(key)
         elif not entry.segment:
             return await self._scrub_file(key, entry)
         elif not self._was_in_verified_segment(entry):
-            await self._check_suspect(key)
+            await self._recheck_suspect_shard(key)
             self._count_verified_shard(key, entry.length)
         return True
 
@@ -305,7 +305,7 @@ class DriveScrubber:
         if is_intact is None:
             return False
         if not is_intact:
-            await self._check_suspect(key)
+            await self._recheck_suspect_shard(key)
         if not is_intact and drive.health.has_failed:
             self._result.skipped += 1
         elif is_intact or key in self._result.damaged:
@@ -325,7 +325,9 @@ class DriveScrubber:
             count = max(READ_SIZE_BYTES // fragment_bytes, 1)
             data = await self._read(path, start, min(count * fragment_bytes, length - start))
             stripes = range(first, first + count)
-            if not data or not is_shard_intact(described, length, reader_of(data, start), stripes):
+            if not data or not is_shard_intact(
+                described, length, make_range_reader(data, start), stripes
+            ):
                 return False
             first += count
             if first * fragment_bytes < length and self._must_stop():
@@ -349,7 +351,7 @@ class DriveScrubber:
             return None
         return data if len(data) == length else None
 
-    async def _check_suspect(self, key: bytes) -> None:
+    async def _recheck_suspect_shard(self, key: bytes) -> None:
         """Have the node verify one possibly damaged shard, and quarantine it if it is damaged."""
         drive = self._drive
         async with self._budget.turn(drive.id):

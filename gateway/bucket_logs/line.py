@@ -25,7 +25,7 @@ _RESOURCE_TYPES: Final = {
     "delete": "MULTI_OBJECT_DELETE",
     "tagging": {ResourceKind.BUCKET: "TAGGING", ResourceKind.OBJECT: "OBJECT_TAGGING"},
 }
-"""The resource type to log for query parameters whose name differs from it."""
+"""Maps a subresource's query parameter to its name in the access log, where the two differ."""
 
 
 def operation_log_name(operation: Operation) -> str:
@@ -66,7 +66,7 @@ def format_log_line(
             http.status,
             http.error_code,
         )
-        uri = f'"{http.method} {_escape_field(_without_secrets(http.target))} HTTP/1.1"'
+        uri = f'"{http.method} {_escape_field(_redact_query_secrets(http.target))} HTTP/1.1"'
         exchange = (
             str(http.bytes_out or "-"),
             _object_size(http),
@@ -108,7 +108,7 @@ def _escape_field(text: str) -> str:
     return quote(text[:_TEXT_LENGTH_MAX], safe=_PRINTABLE, errors="replace")
 
 
-def _without_secrets(target: bytes) -> str:
+def _redact_query_secrets(target: bytes) -> str:
     path, mark, query = target.decode("latin-1").partition("?")
     arguments = [
         f"{name}=-" if unquote(name).lower() in _SECRET_PARAMETERS else f"{name}{equals}{value}"

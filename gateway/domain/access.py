@@ -218,7 +218,7 @@ def _evaluate_bucket_policy(request: AccessRequest, bucket: BucketAccessRules) -
 def _evaluate_acls(
     request: AccessRequest, bucket: BucketAccessRules, existing: ObjectAccessRules | None
 ) -> PrincipalMatch:
-    """Return how the bucket's or object's ACL grants the request to the caller."""
+    """Return whether the ACLs allow the caller directly, through its account, or not at all."""
     caller, action = request.caller, request.action
     permission = acl.object_permission_for_action(action)
     if permission is not None:

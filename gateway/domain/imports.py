@@ -21,7 +21,7 @@ from gateway.domain.versions import RANDOM_SIZE_BYTES, order_from_version_id
 IMPORT_HEADER: Final = "x-ostraka-import"
 DIGEST_SIZE_BYTES: Final = 8
 LIFECYCLE_MARKER_HEADERS: Final = (("made-by", "lifecycle"),)
-"""The `headers` in the record of a delete marker that a lifecycle rule created."""
+"""The stored headers that identify a delete marker as created by a lifecycle rule."""
 _IMPORT_HEADER_PATTERN: Final = re.compile(
     r"source=(?P<source>[0-9a-f]{16})"
     r"(?:;upload=(?P<upload>[0-9a-f]{32}))?"
@@ -56,7 +56,7 @@ class ImportedVersion(NamedTuple):
 
 
 class ImportRequest(NamedTuple):
-    """The content of IMPORT_HEADER.
+    """The parsed header that marks a request as sent by `ostraka import`.
 
     `version` is set if the request creates a version. `upload` identifies the content of a new
     multipart upload, so that a later run can continue it.

@@ -19,7 +19,7 @@ PAGE_KEYS_MIN = 16
 
 
 class StartMode(Enum):
-    """Where a listing starts relative to a position's key."""
+    """Whether a listing starts at a key, after it, or after all keys with it as their prefix."""
 
     AT = "at"
     """Start at the key itself."""

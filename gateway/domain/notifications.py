@@ -24,7 +24,7 @@ _EVENT_TYPES_BY_FAMILY: Final[dict[str, tuple[str, ...]]] = {
     "LifecycleExpiration": ("Delete", "DeleteMarkerCreated"),
     "ObjectTagging": ("Put", "Delete"),
 }
-"""The event types of each family. Some, such as archive restores, are accepted but never occur."""
+"""Event types by category, such as ObjectCreated. Some are accepted in rules but never occur."""
 EVENTS: Final = frozenset(
     {
         *(
@@ -80,7 +80,7 @@ NotificationRules = tuple[NotificationRule, ...]
 
 
 SERVICE_PRINCIPAL: Final = "s3.amazonaws.com"
-"""The principal in events that the store causes on its own, as at AWS."""
+"""The principal reported in events that no client caused, such as lifecycle expiration."""
 
 
 class EventCause(NamedTuple):

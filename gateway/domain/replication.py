@@ -35,7 +35,7 @@ _DESTINATION_ID_SIZE_BYTES: Final = 8
 _TIMESTAMP_DIGITS_MAX: Final = 15
 _VERSION_ORDER_MAX: Final = 1 << 63
 _MODIFIED_MS_MAX: Final = _VERSION_ORDER_MAX // 10**6
-"""The latest time that a replica can have, because version orders are in nanoseconds."""
+"""The latest modification time of a replica that fits a version's nanosecond sort order."""
 _ARN: Final = re.compile(r"arn:aws[a-z-]*:s3:::(?:([^/]*)/)?([^/]+)")
 
 
@@ -84,7 +84,7 @@ class Replication(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
 
     @property
     def legacy_destination(self) -> str:
-        """The destination of legacy records that name none, or "" if it cannot be determined."""
+        """The destination for data from single-destination releases, or "" if it is unknown."""
         names = {rule.destination for rule in self.rules}
         return self.earlier or (names.pop() if len(names) == 1 else "")
 
@@ -97,7 +97,7 @@ class ReplicationTarget(NamedTuple):
 
 
 class ReplicationStatus(StrEnum):
-    """The values of `x-amz-replication-status`. Records also store one for each destination."""
+    """The values of `x-amz-replication-status`, also stored per version and destination."""
 
     PENDING = "PENDING"
     COMPLETED = "COMPLETED"

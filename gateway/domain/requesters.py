@@ -1,4 +1,4 @@
-"""The names under which bucket history records the store's own changes.
+"""Requester names that bucket history records for changes that no S3 client made.
 
 An access key cannot contain a slash, so no client can have one of these names.
 """
@@ -8,7 +8,7 @@ from typing import Final
 ADMIN: Final = "ostraka/admin"
 LIFECYCLE: Final = "ostraka/lifecycle"
 REPORT_WRITER: Final = "ostraka/reports"
-"""The writer of access logs and inventories."""
+"""The requester that bucket history records for writes of access logs and inventory reports."""
 REWIND: Final = "ostraka/rewind"
 ANY_DELETER: Final = "ostraka/deletes"
-"""A pseudo-requester that makes a rewind undo all deletes not made by rewinds. Never stored."""
+"""A requester filter for rewinds that matches every delete, except by a rewind. Never stored."""

@@ -34,7 +34,7 @@ _UNSUPPORTED_CLASSES: Final = frozenset(
 _CLASS_NAME_PATTERN: Final = re.compile(r"[A-Z][A-Z0-9_]{0,31}")
 
 RecordedScheme = tuple[int, int]
-"""A scheme as stored in records: (k, m)."""
+"""An erasure-coding scheme as stored in metadata: (data shards, parity shards)."""
 
 
 class StorageChoice(NamedTuple):
@@ -45,12 +45,12 @@ class StorageChoice(NamedTuple):
 
     @property
     def recorded_scheme(self) -> RecordedScheme | None:
-        """The scheme as (k, m) for a record, or None for the default."""
+        """The erasure-coding scheme as (k, m) for storing in metadata, or None for the default."""
         return None if self.scheme is None else (self.scheme.k, self.scheme.m)
 
 
 class StorageClassHasNoScheme(ValueError):
-    """The storage class has no scheme and cannot be stored like STANDARD."""
+    """The storage class has no erasure-coding scheme configured and cannot use STANDARD's."""
 
 
 def unsupported_reason(name: str) -> str | None:
@@ -122,7 +122,7 @@ def already_has_scheme(
 
 
 def _is_stored_with_scheme(wanted: Scheme, blob: BlobLayout) -> bool:
-    """Return whether a blob is stored under `wanted`. For full copies, only m is compared."""
+    """Return whether a blob uses the scheme `wanted`. For full copies, only m is compared."""
     target = scheme_for_blob_size(wanted, blob.size_bytes)
     copies = target.k == blob.scheme.k == 1  # the stripe size of copies is irrelevant
     return target == blob.scheme or (copies and target.m == blob.scheme.m)

@@ -62,11 +62,11 @@ class VersionStamp(NamedTuple):
 
 
 UNVERSIONED = VersionStamp(b"", 0)
-"""The version id and order of every object in a bucket that never had versioning."""
+"""The version id and sort order of every object in a bucket that never had versioning."""
 
 
 def new_version_stamp(versioning: str, *, above: int, now_ns: int, random: bytes) -> VersionStamp:
-    """Return the id and order for a new version. The order exceeds `above` whatever the clock says.
+    """Return a new version's id and time-based sort order, which always exceeds `above`.
 
     `versioning` is the bucket's state. A suspended bucket gets a null version.
     """
@@ -84,7 +84,7 @@ def make_version_id(order: int, random: bytes) -> bytes:
 
 
 def is_valid_stamp(stamp: VersionStamp, versioning: str, *, above: int) -> bool:
-    """Return whether a version id suits the versioning state and its order exceeds `above`."""
+    """Return whether a version's id fits the versioning state and it sorts after `above`."""
     return bool(stamp.version_id) == (versioning == ENABLED) and stamp.order > above
 
 
@@ -103,7 +103,7 @@ def version_bytes(text: str) -> bytes:
 
 
 def order_from_version_id(version_id: bytes) -> int:
-    """Return the order encoded in a version id other than the null version's."""
+    """Return the sort order that a version id encodes. The null version's id has none."""
     return _scramble_version_order(
         int.from_bytes(version_id[:_ORDER_SIZE_BYTES], "big"), version_id[8:]
     )

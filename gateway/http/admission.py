@@ -11,7 +11,7 @@ STREAM_ABOVE_UNSENT_BYTES: Final = 8 << 20
 
 
 class StalledResponse(NamedTuple):
-    """A response that has waited for its client since the previous check of the timeouts.
+    """A response whose client has been blocking it since the last periodic timeout check.
 
     `body_bytes` is 0 for a stream, whose data has a budget of its own.
     """
@@ -21,10 +21,10 @@ class StalledResponse(NamedTuple):
     abort: Callable[[], object]
 
 
-def select_excess_responses(
+def select_responses_to_abort(
     stalled: Iterable[StalledResponse], *, count_max: int, body_bytes_max: int
 ) -> Iterator[StalledResponse]:
-    """Yield the stalled responses that exceed the limits.
+    """Yield the responses to abort because too many are blocked by slow clients.
 
     The oldest are kept. Otherwise clients that retry would displace each other, and none would finish.
     """

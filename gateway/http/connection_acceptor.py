@@ -71,8 +71,8 @@ class ConnectionAcceptor:
         self._listener.listen(BACKLOG)
         self._loop.add_reader(self._listener, self._accept, self._listener)
         if self._balancer is not None:
-            self._check_workers(self._balancer)
-            self._loop.add_reader(self._balancer.socket, self._receive_handovers)
+            self._check_offline_workers(self._balancer)
+            self._loop.add_reader(self._balancer.socket, self._receive_handed_over_connections)
 
     def publish_count(self) -> None:
         if self._balancer is not None:
@@ -89,7 +89,7 @@ class ConnectionAcceptor:
         if self._balancer is not None:
             self._loop.remove_reader(self._balancer.socket)
             self._balancer.leave()
-            self._receive_handovers()
+            self._receive_handed_over_connections()
             self._balancer.close()
             self._balancer = None
 
@@ -103,11 +103,11 @@ class ConnectionAcceptor:
     def _connection_count(self) -> int:
         return self._connected() + len(self._handshakes)
 
-    def _check_workers(self, balancer: ConnectionBalancer) -> None:
+    def _check_offline_workers(self, balancer: ConnectionBalancer) -> None:
         self.publish_count()  # This also clears a mark that wrongly shows this worker as offline.
         self._adopt_listeners(balancer.offline_listeners())
         seconds = IDLE_WORKER_CHECK_SECONDS if balancer.is_port_idle else WORKER_CHECK_SECONDS
-        self._check_timer = call_at_tick(seconds, lambda: self._check_workers(balancer))
+        self._check_timer = call_at_tick(seconds, lambda: self._check_offline_workers(balancer))
 
     def _adopt_listeners(self, listeners: set[socket.socket]) -> None:
         for listener in self._adopted_listeners - listeners:
@@ -119,7 +119,7 @@ class ConnectionAcceptor:
     def _accept(self, listener: socket.socket) -> None:
         balancer = self._balancer
         if balancer is not None:
-            self._receive_handovers()  # Include handed-over connections in this worker's count.
+            self._receive_handed_over_connections()  # Include handed-over connections in this worker's count.
         for _ in range(ACCEPTS_PER_ITERATION_MAX):
             try:
                 connection, _ = listener.accept()
@@ -149,7 +149,7 @@ class ConnectionAcceptor:
             if balancer is None or not balancer.hand_over(connection, self._connection_count()):
                 self._start_handshake(connection)
 
-    def _receive_handovers(self) -> None:
+    def _receive_handed_over_connections(self) -> None:
         assert self._balancer is not None
         while (connection := self._balancer.receive_handover()) is not None:
             self._start_handshake(connection)

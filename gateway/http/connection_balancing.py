@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from placement.runtime.system_calls import create_memory_file
 
 IMBALANCE_TOLERANCE_DIVISOR = 8
-"""With divisor N, a worker hands connections over only if it has over 1/N more than another.
+"""With divisor N, a worker passes on new connections only if it has over 1/N more than another.
 
 A handover costs as much as a small request.
 """

@@ -268,7 +268,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
             self._handle_timeout(unsent=bool(unsent))
 
     def check_stall(self) -> StalledResponse | None:
-        """Return the current response if it has waited for the client since the previous call."""
+        """Return the current response if a slow client has blocked it since the last call."""
         body_bytes = self._writer.check_stall()
         if body_bytes is None or self._request is None:
             return None
@@ -378,7 +378,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         worker.stages.start(self._serve(request, body), self._track_task)
 
     def _track_task(self, task: asyncio.Task[None]) -> None:
-        """Record the task in which the current request continues."""
+        """Register the asyncio task that a request, which starts without one, now runs in."""
         self._task = task
         if self._shutting_down:
             # uvicorn cancels the tasks in this set when the drain timeout expires.
@@ -510,7 +510,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         if self._body is not None and not self._close_after and not self._can_drain_body():
             self._close_after = True
         if self._continue_due and self._body is None:
-            self._handle_empty_continue(response.status)
+            self._handle_expect_without_body(response.status)
         try:
             head = self._encode_head(request, response, length)
         except UnsafeHeaderError:
@@ -539,7 +539,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
             keep_alive=not self._close_after,
         )
 
-    def _handle_empty_continue(self, status: int) -> None:
+    def _handle_expect_without_body(self, status: int) -> None:
         """Handle `Expect: 100-continue` on a request with an empty body.
 
         RFC 9110 allows omitting 100 Continue, but the AWS SDK for Python then misreads the next

@@ -88,7 +88,7 @@ class TraceSample(msgspec.Struct, array_like=True):
     lost: int = 0
 
 
-class _Watcher:
+class _TraceSubscriber:
     def __init__(self, poll: TracePoll) -> None:
         self.poll = poll
         self.polled_at = 0.0
@@ -128,7 +128,7 @@ class RequestTraceCollector:
     def __init__(self, clock: Clock) -> None:
         self.is_on = False
         self._clock = clock
-        self._watchers: dict[str, _Watcher] = {}
+        self._watchers: dict[str, _TraceSubscriber] = {}
 
     def record_request(self, request: HttpRequest) -> None:
         """Pass a finished request to all watchers. Call this on the event loop."""
@@ -147,7 +147,7 @@ class RequestTraceCollector:
             if len(self._watchers) >= WATCHERS_MAX:
                 oldest = min(self._watchers, key=lambda name: self._watchers[name].polled_at)
                 del self._watchers[oldest]
-            watcher = self._watchers[poll.watcher] = _Watcher(poll)
+            watcher = self._watchers[poll.watcher] = _TraceSubscriber(poll)
             self.is_on = True
         watcher.polled_at = self._clock.monotonic()
         entries = [(*name, stats) for name, stats in watcher.stats.items()]

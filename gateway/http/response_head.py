@@ -24,7 +24,7 @@ def has_body(method: str, status: int) -> bool:
 
 
 def format_shared_headers(*, now_seconds: float, host_id: str) -> str:
-    """Return the header lines that all responses share within one second."""
+    """Return the header lines common to all responses, such as Date, valid for one second."""
     date = formatdate(now_seconds, usegmt=True)
     return f"Date: {date}\r\nServer: {SERVER_NAME}\r\nx-amz-id-2: {host_id}\r\n"
 

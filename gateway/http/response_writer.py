@@ -10,7 +10,7 @@ from gateway.http.admission import AdmissionControl
 from gateway.http.error_responses import INTERNAL_ERROR
 from gateway.http.message import HttpRequest
 from gateway.s3.errors import ClientDisconnected, ErrorCode
-from gateway.s3.message import ENDLESS, UNSIZED, DataUnreadable, OfferedGroup, ResponseStream
+from gateway.s3.message import ENDLESS, UNSIZED, DataUnreadable, DeclinableBuffers, ResponseStream
 from placement.buffer import Buffer, split_buffers
 from placement.runtime.system_calls import limit_unsent_bytes, unacknowledged_bytes
 
@@ -25,7 +25,7 @@ Sending it earlier would wake a client, which could take the CPU while other res
 pending.
 """
 _FULL_SOCKET_QUEUE_BYTES = 4096
-"""Bytes queued on a non-TLS transport whose socket is full, so that it signals when it drains."""
+"""Bytes given to a non-TLS transport when its socket is full, to get a callback once it drains."""
 _TLS_SLICE_BYTES = 256 * 1024
 """How much is encrypted at once. The transport keeps at most one slice for a stalled client."""
 _HIGH_LOAD_REQUEST_THRESHOLD = 64
@@ -134,7 +134,7 @@ class ResponseWriter:
             self._admission.unsent_body_bytes -= body_bytes
 
     def check_stall(self) -> int | None:
-        """Return the buffered body's size if sending is blocked since the last check, or None."""
+        """Return the buffered body's size if sending was blocked since the last call, or None."""
         previous, self._checked_waiter = self._checked_waiter, self._waiter
         return None if previous is None or previous.done() else self._body_bytes
 
@@ -156,7 +156,7 @@ class ResponseWriter:
             async for group in chunks:
                 if self._lost:
                     return False
-                if isinstance(group, OfferedGroup) and not chunked:
+                if isinstance(group, DeclinableBuffers) and not chunked:
                     request.bytes_out += self._write_what_fits(head, group)
                 elif head or group:
                     request.bytes_out += self._write_buffer_group(head, group, chunked=chunked)
@@ -202,8 +202,8 @@ class ResponseWriter:
         self._transport.writelines([head, *group] if head else group)
         return size
 
-    def _write_what_fits(self, head: bytes, group: OfferedGroup) -> int:
-        """Write `head` and as much of a group as the socket accepts, and decline the rest.
+    def _write_what_fits(self, head: bytes, group: DeclinableBuffers) -> int:
+        """Write `head` and as many body bytes as the socket accepts, without queueing the rest.
 
         The transport gets only small copies, so a stalled client keeps none of the group's buffers
         alive. Return the number of body bytes written. Raises ClientDisconnected.
@@ -234,7 +234,7 @@ class ResponseWriter:
         return size
 
     def _write_to_socket(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
-        """Write to the socket itself if the transport is empty, and return what remains."""
+        """Write directly to the socket if nothing is queued, and return the unsent buffers."""
         if self.unsent_bytes():
             return buffers
         descriptor = self._transport.get_extra_info("socket").fileno()

@@ -27,7 +27,7 @@ class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     body_memory_request_bytes_max: int = 4 * 1024 * 1024
     """The largest body that an operation buffers completely, which is CompleteMultipartUpload's."""
     body_memory_stream_bytes: int = 1024 * 1024
-    """The memory charged for a streamed body, apart from the buffers that large writes share."""
+    """The memory that admission control counts per streamed body, excluding shared buffers."""
 
     head_seconds: float = 20.0
     """Time limit from the first byte of a request head to its end."""

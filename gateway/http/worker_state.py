@@ -7,7 +7,7 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import Protocol
 
-from gateway.http.admission import AdmissionControl, StalledResponse, select_excess_responses
+from gateway.http.admission import AdmissionControl, StalledResponse, select_responses_to_abort
 from gateway.http.body import NoBody
 from gateway.http.error_responses import SLOW_DOWN, ErrorResponse
 from gateway.http.message import Application, FinishedCallback, HttpRequest, OverloadHandler
@@ -23,7 +23,7 @@ logger = logging.getLogger("ostraka.http")
 
 _TIMEOUT_CHECK_INTERVAL_SECONDS = 1.0
 _EVICTION_DIVISOR = 64
-"""`make_room` closes about one in this many connections at a time."""
+"""At the connection limit, about one in this many connections is closed, longest idle first."""
 _SCRATCH_BYTES = 64 * 1024
 _REQUEST_ID_STEP = 0x9E3779B97F4A7C15
 _REQUEST_ID_MASK = (1 << 64) - 1
@@ -37,7 +37,7 @@ class Connection(Protocol):
         ...
 
     def check_stall(self) -> StalledResponse | None:
-        """Return the current response if it has waited for the client since the previous call."""
+        """Return the current response if a slow client has blocked it since the last call."""
         ...
 
     def idle_since(self) -> float | None:
@@ -162,11 +162,11 @@ class WorkerState:
         now = self.clock.monotonic()
         for connection in list(self.connections):
             connection.sweep(now)
-        self._abort_excess_responses()
+        self._abort_excess_stalled_responses()
 
-    def _abort_excess_responses(self) -> None:
+    def _abort_excess_stalled_responses(self) -> None:
         excess = list(
-            select_excess_responses(
+            select_responses_to_abort(
                 filter(None, (connection.check_stall() for connection in self.connections)),
                 count_max=self.settings.stalled_responses_max,
                 body_bytes_max=self.settings.stalled_body_bytes_max,

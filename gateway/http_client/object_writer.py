@@ -22,7 +22,7 @@ _Attempt = Callable[[], Awaitable[RemoteResponse]]
 
 
 class ObjectWriter(NamedTuple):
-    """Writes to one key. `send` takes the arguments of `S3Client.request`, and raises on failure.
+    """Writes one remote object. `send` is like `S3Client.request`, but raises on failure.
 
     `retry` runs every request except those with object data, which the caller must read again.
     """
@@ -35,7 +35,7 @@ class ObjectWriter(NamedTuple):
     async def put(
         self, headers: Headers, body: Body, size_bytes: int, part: Query = ()
     ) -> RemoteResponse:
-        """Send a whole object, or the part that `part_query` names."""
+        """Upload a whole object, or one part if `part` has an UploadPart request's query."""
         if not isinstance(body, bytes) and size_bytes <= BUFFERED_SIZE_BYTES_MAX:
             body = b"".join([bytes(piece) async for piece in body])
         return await self.send("PUT", self.bucket, self.key, part, headers, body, size_bytes)
@@ -74,5 +74,5 @@ def part_query(upload_id: str, number: int) -> Query:
 
 
 def combine_etags(parts: Iterable[SentPart]) -> bytes:
-    """Return the digest in the ETag of these parts' object. Raises ValueError unless they are hex."""
+    """Return the multipart ETag digest of these parts. Raises ValueError for a non-hex ETag."""
     return etag_of_parts([bytes.fromhex(part.etag.strip('"')) for part in sorted(parts)])

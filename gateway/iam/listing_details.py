@@ -19,13 +19,13 @@ from gateway.metadata.identities.records import read_records
 from gateway.metadata.records import AccessKeyRecord
 
 ENTITIES_MAX: Final = 100
-"""The maximum length of a page that has details."""
+"""Maximum number of users, groups or roles per page of a listing with the `Details` parameter."""
 _POLICY_DOCUMENTS_PER_ENTITY_MAX: Final = 3
 _DOCUMENT_SIZE_BYTES_MAX: Final = 4096
 
 
 async def entity_details(call: ActionCall, entity: IamEntity) -> Element:
-    """Return the additional members that describe a user, group or role."""
+    """Return an IAM entity's policies, groups and access keys as extra fields for a listing."""
     identities, record, title = call.identities, entity.record, entity.kind.title
 
     def allows(action: str) -> bool:

@@ -57,7 +57,7 @@ async def find_customer_policy(call: ActionCall) -> IamEntity:
 def parse_managed_document(call: ActionCall) -> str:
     """Return the request's PolicyDocument, validated as a managed policy."""
     document = call.form.document("PolicyDocument")
-    iam.read_identity_policy(document)
+    iam.parse_identity_policy(document)
     if iam.policy_size(document) > iam.MANAGED_POLICY_SIZE_MAX:
         raise iam.limit_exceeded_error("PolicySize", iam.MANAGED_POLICY_SIZE_MAX)
     return document
@@ -138,7 +138,7 @@ async def _put_inline(kind: EntityKind, call: ActionCall) -> None:
     form = call.form
     name, policy = form.name(kind), form.policy_name()
     document = form.document("PolicyDocument")
-    iam.read_identity_policy(document)
+    iam.parse_identity_policy(document)
     await grants.put_inline_policy(call.identities, call.account_id, kind, name, policy, document)
 
 

@@ -75,7 +75,7 @@ async def _update_provider(call: ActionCall, decide: ComputeChange) -> None:
     await call.identities.change(call.account_id, PROVIDER, provider.record.name, decide)
 
 
-async def _add_client(call: ActionCall) -> None:
+async def _add_client_id(call: ActionCall) -> None:
     client = call.form.required("ClientID", length_max=255)
 
     async def decide(entity: IamEntity) -> EntityChange | None:
@@ -91,7 +91,7 @@ async def _add_client(call: ActionCall) -> None:
     await _update_provider(call, decide)
 
 
-async def _remove_client(call: ActionCall) -> None:
+async def _remove_client_id(call: ActionCall) -> None:
     client = call.form.required("ClientID", length_max=255)
 
     async def decide(entity: IamEntity) -> EntityChange:
@@ -123,8 +123,8 @@ ACTIONS = (
     IamAction("CreateOpenIDConnectProvider", _create, PROVIDER, accepts_tags=True),
     IamAction("GetOpenIDConnectProvider", _get, PROVIDER),
     IamAction("ListOpenIDConnectProviders", _list, PROVIDER, is_listing=True),
-    IamAction("AddClientIDToOpenIDConnectProvider", _add_client, PROVIDER),
-    IamAction("RemoveClientIDFromOpenIDConnectProvider", _remove_client, PROVIDER),
+    IamAction("AddClientIDToOpenIDConnectProvider", _add_client_id, PROVIDER),
+    IamAction("RemoveClientIDFromOpenIDConnectProvider", _remove_client_id, PROVIDER),
     IamAction("UpdateOpenIDConnectProviderThumbprint", _update_thumbprints, PROVIDER),
     IamAction("DeleteOpenIDConnectProvider", _delete, PROVIDER),
 )

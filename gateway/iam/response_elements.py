@@ -132,7 +132,7 @@ def page_element(name: str, page: EntityPage, page_items: Sequence[Element]) -> 
 def paginate(
     name: str, items: Sequence[tuple[str, str | Element]], marker: str, limit: int
 ) -> Element:
-    """Return one page of an in-memory list of (sort key, item) pairs as the member `name`."""
+    """Return one page of (sort key, item) pairs as response fields, with items under `name`."""
     page_items, page = split_page(items, marker, limit)
     return {name: page_items, **page}
 
@@ -143,7 +143,7 @@ Item = TypeVar("Item")
 def split_page(
     items: Sequence[tuple[str, Item]], marker: str, limit: int
 ) -> tuple[list[Item], Element]:
-    """Return one page of (sort key, item) pairs as (items, IsTruncated and Marker members)."""
+    """Return one page of (sort key, item) pairs, and its IsTruncated and Marker fields."""
     remaining = sorted((item for item in items if item[0] > marker), key=itemgetter(0))
     page_items, more = remaining[:limit], len(remaining) > limit
     return [value for _, value in page_items], {

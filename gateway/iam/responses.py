@@ -14,12 +14,12 @@ _HEADERS: Final = (("Content-Type", "text/xml"),)
 
 
 class EntryMap(dict[str, int]):
-    """A map that is rendered as `<entry>` elements, whereas other mappings are structures."""
+    """A dict that is rendered as XML `<entry>` pairs, instead of one element named for each key."""
 
 
 ResultValue = Union[str, int, bool, "Mapping[str, ResultValue | None]", "Sequence[ResultValue]"]
 ActionResult = Mapping[str, ResultValue | None]
-"""The members of an action's result. Members that are None are omitted."""
+"""The fields of an IAM or STS action's response. Fields that are None are omitted."""
 
 
 def _render(name: str, value: ResultValue | None) -> str:

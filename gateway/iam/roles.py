@@ -33,7 +33,7 @@ def _parse_description(call: ActionCall) -> str | None:
 
 async def _resolve_trusted_principals(call: ActionCall, trust: str) -> tuple[PolicyPrincipal, ...]:
     """Resolve the principals in a trust policy. Raises MalformedPolicyDocument."""
-    policy = iam.read_trust_policy(trust)
+    policy = iam.parse_trust_policy(trust)
     try:
         return await bind_principals(call.identities, call.metadata.accounts, policy)
     except MalformedPolicy as error:

@@ -69,7 +69,7 @@ async def _simulate_principal(call: ActionCall) -> ActionResult:
     if arn == principal.arn:
         entity = await _find_simulated_entity(call, principal.role_arn or arn)
         policies = [policy async for policy in _entity_policies(call, entity)]
-        policies += _input_policies(call)
+        policies += _parse_input_policies(call)
         return _evaluate_all(call, to_policy_caller(principal), policies, principal.session_policy)
     require_permission(call, "iam:SimulatePrincipalPolicy", arn)
     entity = await _find_simulated_entity(call, arn)
@@ -78,7 +78,7 @@ async def _simulate_principal(call: ActionCall) -> ActionResult:
         call.account_id, arn, call.principal.canonical_id, entity.record.unique_id
     )
     simulated = replace(call, principal=_as_principal(call, entity))
-    return _evaluate_all(simulated, caller, [*policies, *_input_policies(call)])
+    return _evaluate_all(simulated, caller, [*policies, *_parse_input_policies(call)])
 
 
 def _as_principal(call: ActionCall, entity: IamEntity) -> Principal:
@@ -100,7 +100,7 @@ def _as_principal(call: ActionCall, entity: IamEntity) -> Principal:
 
 
 async def _simulate_custom(call: ActionCall) -> ActionResult:
-    policies = _input_policies(call)
+    policies = _parse_input_policies(call)
     if not policies:
         raise IamError(IamErrorCode.VALIDATION, "PolicyInputList must not be empty.")
     arn = call.form.text("CallerArn", length_max=_ARN_LENGTH_MAX) or iam.arn(
@@ -154,12 +154,12 @@ async def _entity_policies(call: ActionCall, entity: IamEntity) -> AsyncIterator
                 yield _SourcePolicy(source.record.name, "user-managed", policy)
 
 
-def _input_policies(call: ActionCall) -> list[_SourcePolicy]:
+def _parse_input_policies(call: ActionCall) -> list[_SourcePolicy]:
     documents = call.form.members(
         "PolicyInputList", count_max=_POLICIES_MAX, length_max=iam.MANAGED_POLICY_SIZE_MAX * 8
     )
     return [
-        _SourcePolicy(f"PolicyInputList.{number}", "none", iam.read_identity_policy(document))
+        _SourcePolicy(f"PolicyInputList.{number}", "none", iam.parse_identity_policy(document))
         for number, document in enumerate(documents, 1)
     ]
 

@@ -24,7 +24,7 @@ from gateway.metadata.identities.sessions import NewSession
 from gateway.s3.headers import format_iso8601
 
 _CHECKED_ACTIONS_MAX: Final = 32
-"""The most actions that GetCallerIdentity checks against the caller's policies."""
+"""Maximum number of permissions that a caller can test with the GetCallerIdentity extension."""
 _SESSION_NAME: Final = re.compile(r"[\w+=,.@-]*", re.ASCII)
 _TOKEN_SECONDS_MAX: Final = 129_600
 _TOKEN_SECONDS_DEFAULT: Final = 43_200
@@ -60,7 +60,7 @@ def pack_session_policy(call: ActionCall) -> bytes:
     if call.form.get("Policy") is None:
         return b""
     document = call.form.document("Policy")
-    iam.read_identity_policy(document)
+    iam.parse_identity_policy(document)
     if iam.policy_size(document) > iam.SESSION_POLICY_SIZE_MAX:
         raise IamError(
             IamErrorCode.PACKED_POLICY_TOO_LARGE,
@@ -145,11 +145,11 @@ async def _get_caller_identity(call: ActionCall) -> ActionResult:
         "UserId": principal.user_id or principal.account_id,
         "Account": principal.account_id,
         "Arn": principal.arn,
-        "Access": _describe_access(call) if call.form.flag("DescribeAccess") else None,
+        "Access": _summarize_caller_access(call) if call.form.flag("DescribeAccess") else None,
     }
 
 
-def _describe_access(call: ActionCall) -> ActionResult:
+def _summarize_caller_access(call: ActionCall) -> ActionResult:
     """Summarize the caller's own policies. This extension tells the console what to offer."""
     principal, session = call.principal, call.principal.session_policy
     request = build_access_request(call, "sts:GetCallerIdentity", "*", principal.account_id)

@@ -50,7 +50,7 @@ async def _untag(kind: EntityKind, call: ActionCall) -> None:
 
 
 def _require_list_parameter(call: ActionCall, argument: str, given: tuple[object, ...]) -> None:
-    """Raise ValidationError if a list parameter is absent. An empty list has a bare name."""
+    """Raise ValidationError if a list parameter is absent. Its name alone means an empty list."""
     if not given and call.form.get(argument) is None:
         raise missing_parameter_error(argument)
 

@@ -110,7 +110,7 @@ def _parse_access_key_id(call: ActionCall) -> str:
     )
 
 
-def _imported_key(call: ActionCall) -> grants.ImportedKey | None:
+def _parse_imported_key(call: ActionCall) -> grants.ImportedKey | None:
     """Return the access key that an operator wants to import, if any.
 
     As in AWS, these parameters are ignored in calls over the network.
@@ -158,7 +158,7 @@ async def _create_key(call: ActionCall) -> ActionResult:
         call.identities,
         call.account_id,
         target_user_name(call),
-        _imported_key(call),
+        _parse_imported_key(call),
         _parse_expiration_ms(call),
     )
     return {
@@ -171,7 +171,7 @@ async def _create_key(call: ActionCall) -> ActionResult:
 
 async def _create_service_account(call: ActionCall) -> ActionResult:
     credentials, user = call.identities.credentials, call.form.name(USER)
-    access_key, secret = _imported_key(call) or (
+    access_key, secret = _parse_imported_key(call) or (
         credentials.new_access_key(),
         credentials.new_secret(),
     )

@@ -73,7 +73,7 @@ async def _assume_role_with_web_identity(call: ActionCall) -> ActionResult:
             IamErrorCode.INVALID_INPUT,
             f"The claim {unsupported_claim} is not implemented by this server.",
         )
-    if role is None or not _is_trusted(call, role, provider, token):
+    if role is None or not _role_trusts_token(call, role, provider, token):
         raise IamError(IamErrorCode.ACCESS_DENIED, f"Not authorized to perform {_PERMISSION}")
     session = issue_role_session(
         call, role, seconds_max=iam.ROLE_SESSION_SECONDS_MAX, name=name, policy=policy
@@ -101,7 +101,9 @@ async def _find_issuer(call: ActionCall, role: IamEntity | None, token: WebToken
     raise TokenInvalid("No OpenIDConnect provider found in your account for the token's issuer.")
 
 
-def _is_trusted(call: ActionCall, role: IamEntity, provider: IamEntity, token: WebToken) -> bool:
+def _role_trusts_token(
+    call: ActionCall, role: IamEntity, provider: IamEntity, token: WebToken
+) -> bool:
     name, claims = provider.record.name.rstrip("/"), claims_as_condition_values(token)
     extra_keys = {
         parse_condition_key(f"{prefix}:{each}"): claims[each]

@@ -110,7 +110,7 @@ class KeyRing:
         if not versions:
             if key_id != STORE_MASTER_KEY_ID:
                 raise KeyNotFound(key_id)
-            versions = await self._make_store_key()
+            versions = await self._create_store_master_key()
         nonce = self._randomness.token(NONCE_SIZE_BYTES)
         sealed = versions[-1].encrypt(nonce, key, _data_key_aad(key_id, context))
         return len(versions).to_bytes(_VERSION_SIZE_BYTES, "big") + nonce + sealed
@@ -145,7 +145,7 @@ class KeyRing:
             self._cache[key_id] = ciphers
         return ciphers
 
-    async def _make_store_key(self) -> tuple[AESGCM, ...]:
+    async def _create_store_master_key(self) -> tuple[AESGCM, ...]:
         attempts = self._transactions.attempts(KeyNotFound(STORE_MASTER_KEY_ID))
         while await attempts.next():
             with contextlib.suppress(KeyExists):  # Another gateway created it first.
@@ -175,7 +175,7 @@ class KeyRing:
             if stored is None:
                 raise KeyNotFound(key_id)
             record = decode(KmsKeyRecord, stored.value)
-            fresh = self._new_version(key_id, len(record.versions) + 1)
+            fresh = self._new_key_version(key_id, len(record.versions) + 1)
             rotated = msgspec.structs.replace(record, versions=(*record.versions, fresh))
             if await self._put_key_record(
                 metadata_key, key_unchanged_condition(metadata_key, stored.mod_revision), rotated
@@ -191,7 +191,7 @@ class KeyRing:
         metadata_key = keys.kms_key(key_id)
         now_ms = self._clock.now_ms()
         record = KmsKeyRecord(
-            key_id=key_id, created_ms=now_ms, versions=(self._new_version(key_id, 1),)
+            key_id=key_id, created_ms=now_ms, versions=(self._new_key_version(key_id, 1),)
         )
         if not await self._put_key_record(metadata_key, absent(metadata_key), record):
             raise KeyExists(f"key {key_id!r} already exists")
@@ -208,7 +208,7 @@ class KeyRing:
         (stored,) = await self._metastore.get_many([metadata_key])
         return stored is not None and stored.value == value
 
-    def _new_version(self, key_id: str, number: int) -> KmsKeyVersion:
+    def _new_key_version(self, key_id: str, number: int) -> KmsKeyVersion:
         sealed = self._sealing_key.seal(
             self._randomness.token(DATA_KEY_SIZE_BYTES),
             _master_key_aad(key_id, number),

@@ -21,8 +21,8 @@ from placement.metastore.interface import (
 )
 
 
-class RecordedBucketCondition(Compare, frozen=True, gc=False):
-    """The condition that a bucket with history is unchanged.
+class HistoryBucketCondition(Compare, frozen=True, gc=False):
+    """A transaction condition that a bucket is unchanged, which also triggers history recording.
 
     `Transactions.run` records the changes of every transaction that has one. Metadata stores ignore
     the additional fields.
@@ -31,8 +31,8 @@ class RecordedBucketCondition(Compare, frozen=True, gc=False):
     generation: int = 0
     is_versioned: bool = False
     requester: str = ""
-    limited_account: str = ""
-    """The bucket's owner, if the limit on its default history applies to the bucket."""
+    history_limit_account: str = ""
+    """The account whose history size limit applies to this bucket, or "" if none does."""
 
 
 class BucketEntry(NamedTuple):
@@ -63,11 +63,11 @@ class BucketEntry(NamedTuple):
         return self.unchanged_condition_for(None)
 
     def unchanged_condition_for(self, cause: EventCause | None) -> Compare:
-        """Return the condition that the bucket is unchanged, with the requester for its history."""
+        """Return the condition that the bucket is unchanged, naming the requester to record."""
         history = self.record.history
         if history is None or not history.is_on:
             return key_unchanged_condition(keys.bucket(self.name), self.mod_revision)
-        return RecordedBucketCondition(
+        return HistoryBucketCondition(
             keys.bucket(self.name),
             ComparedKeyProperty.MOD_REVISION,
             CompareOperator.EQUAL,
@@ -80,7 +80,7 @@ class BucketEntry(NamedTuple):
         )
 
     @property
-    def recorded_history(self) -> BucketHistorySettings | None:
+    def history_settings(self) -> BucketHistorySettings | None:
         """The settings of the bucket's history, or None if it is off."""
         history = self.record.history
         return history if history is not None and history.is_on else None

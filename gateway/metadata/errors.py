@@ -60,7 +60,7 @@ class TooManyBuckets(MetadataError):
 
 
 class TooManyDeletedBuckets(MetadataError):
-    """The account's buckets reach the maximum together with those that can be undeleted."""
+    """The account is at its bucket limit, counting deleted buckets that can still be restored."""
 
 
 class NoSuchKey(MetadataError):
@@ -130,7 +130,7 @@ class NewKeyPredictionFailed(MetadataError):
 
 
 class BlobGroupReclaimed(MetadataError):
-    """A new blob was taken for an orphan and scheduled for deletion. It must be stored again."""
+    """Garbage collection claimed a new blob as an orphan before its commit. Store it again."""
 
     def __init__(self, group: bytes) -> None:
         super().__init__(f"group {group.hex()} was reclaimed before its commit")
@@ -252,4 +252,4 @@ class CursorExpired(MetadataError):
 
 
 class ChangesNotNumbered(MetadataError):
-    """Too many of a bucket's changes are waiting for the keeper to number them. Try again later."""
+    """Too many of a bucket's changes still await their sequence numbers. Try again later."""

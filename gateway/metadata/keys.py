@@ -107,7 +107,7 @@ BLOB_GROUP_REFERENCES = b"r/"
 REDUCED_WIDTH = b"n/"
 DAMAGE_MARKS = b"d/"
 DAMAGE_MARK_VALUE = b"\x01"
-"""The value of every damage mark. All information is in the key."""
+"""The placeholder value of a key that flags a drive for repair. The key holds all information."""
 KMS_KEYS = b"e/"
 REPAIR = b"h/repair/"
 SCRUB = b"h/scrub"
@@ -162,7 +162,7 @@ ENDED_REWINDS = b"W/e/"
 INSTANT_SIZE_BYTES = 12
 _VERSION_ORDER_MAX = (1 << 64) - 1
 _DESTINATION_MARK = b"\xfe"
-"""Precedes a destination id in replication keys. No version order starts with this byte."""
+"""The byte before a destination id in replication keys, which tells them from legacy keys."""
 _BUCKET_PREFIX_SIZE_BYTES = len(REPLICATIONS) + 8
 _QUEUE_PREFIX_SIZE_BYTES = _BUCKET_PREFIX_SIZE_BYTES + len(_DESTINATION_MARK) + 8
 """Lengths of the replication key prefixes of a bucket and of one destination's queue."""
@@ -171,7 +171,7 @@ ROOT_ACCOUNT_ID = "000000000000"
 
 
 def escape(key: bytes) -> bytes:
-    """Return an S3 key or prefix in its order-preserving escaped form, without the end mark."""
+    """Return an S3 key or prefix in its order-preserving escaped form, without the terminator."""
     return key.replace(b"\x00", b"\x00\xff") if 0 in key else key
 
 
@@ -184,20 +184,20 @@ def map_epoch_key(epoch: Epoch) -> bytes:
 
 
 def write_window_key(number: int) -> bytes:
-    """Return the key of an open write window."""
+    """Return the key of a write window. Writes begun in it can commit only while the key exists."""
     return WRITE_WINDOWS + number.to_bytes(8, "big")
 
 
-def window_number(key: bytes) -> int:
+def write_window_number(key: bytes) -> int:
     return int.from_bytes(key[len(WRITE_WINDOWS) :], "big")
 
 
 def long_read_key(group: bytes, lease: int) -> bytes:
-    """Return the key that protects a blob group while the holder of `lease` reads it."""
+    """Return the key that keeps a blob group from garbage collection during a long read."""
     return LONG_READS + group + lease.to_bytes(8, "big")
 
 
-def group_of_long_read(key: bytes) -> bytes:
+def group_of_long_read_key(key: bytes) -> bytes:
     return key[len(LONG_READS) : -8]
 
 
@@ -316,10 +316,10 @@ def noncurrent_versions_prefix(object_key: bytes) -> bytes:
 
 def version(object_key: bytes, order: int) -> bytes:
     """Return the key of a noncurrent version. Higher orders (newer versions) sort first."""
-    return VERSIONS + object_key[2:] + order_suffix(order)
+    return VERSIONS + object_key[2:] + version_order_suffix(order)
 
 
-def order_suffix(order: int) -> bytes:
+def version_order_suffix(order: int) -> bytes:
     """Encode a version's order as the suffix of its key, so that higher orders sort first."""
     return (_VERSION_ORDER_MAX - order).to_bytes(8, "big")
 
@@ -329,7 +329,7 @@ def order_of_version(version_key: bytes) -> int:
 
 
 def current_key_of_version(record_key: bytes) -> bytes:
-    """Convert the key of any version, marker or retained record to that of the current record."""
+    """Return an object's main metadata key, given that of a version, marker or history entry."""
     if record_key.startswith(VERSIONS):
         return OBJECTS + record_key[2:-8]
     if record_key.startswith(HISTORY_RECORD_PREFIXES):
@@ -385,7 +385,7 @@ def group_references_prefix(group: GroupId | bytes) -> bytes:
 
 
 def group_reference_key(group: GroupId | bytes, record_key: bytes) -> bytes:
-    """Return the key that records that an additional record uses a blob group."""
+    """Return the key that notes that another object, such as a copy, shares a blob group."""
     return group_references_prefix(group) + record_key
 
 
@@ -408,7 +408,7 @@ def damage_mark_key(partition: Partition, slot: Slot) -> bytes:
 
 
 def slot_of_damage_mark(key: bytes) -> bytes:
-    """Return the encoded drive slot in a damage mark's key, or b"" for any other key."""
+    """Return the encoded drive number in a key that flags a drive for repair, or else b""."""
     return key[-2:] if key.startswith(DAMAGE_MARKS) else b""
 
 
@@ -421,8 +421,8 @@ def snapshot_parts_prefix(number: int) -> bytes:
     return SNAPSHOT_PARTS + number.to_bytes(8, "big")
 
 
-def drive_lineage(drive: bytes) -> bytes:
-    """Return the key of a drive's lineage. Its prefix keeps it out of the metadata snapshots."""
+def drive_lineage_key(drive: bytes) -> bytes:
+    """Return the key of the stamps used to detect a drive's rollback. Snapshots exclude it."""
     return DRIVE_MARKS + drive + b"/lineage"
 
 
@@ -462,7 +462,7 @@ def event_queue_prefix(destination_name: str) -> bytes:
     return EVENTS + destination_name.encode() + b"/"
 
 
-def queue_of_event(event_key: bytes) -> bytes:
+def queue_prefix_of_event(event_key: bytes) -> bytes:
     """Return the key prefix of the destination queue that contains this event."""
     return event_key[: event_key.index(b"/", len(EVENTS)) + 1]
 
@@ -507,7 +507,7 @@ def backfill_progress_key(queue: bytes) -> bytes:
     return BACKFILLS + queue[len(REPLICATIONS) :]
 
 
-def queue_of_backfill(key: bytes) -> bytes:
+def queue_prefix_of_backfill(key: bytes) -> bytes:
     """Return the prefix of the replication queue that a backfill progress key belongs to."""
     return REPLICATIONS + key[len(BACKFILLS) :]
 
@@ -539,7 +539,7 @@ def queue_prefix_of_task(replication_key: bytes) -> bytes:
 
 
 def with_destination(key: bytes, destination: bytes) -> bytes:
-    """Convert the key of a legacy task or progress record to its key under a destination."""
+    """Insert a destination id into a replication key from a single-destination release."""
     place = _BUCKET_PREFIX_SIZE_BYTES + (len(BACKFILLS) - len(REPLICATIONS)) * key.startswith(
         BACKFILLS
     )

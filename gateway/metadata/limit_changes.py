@@ -27,7 +27,7 @@ async def set_bucket_quota(metadata: Metadata, bucket: str, quota: Quota | None)
     attempts = metadata.transactions.attempts(BucketBusy(bucket))
     while await attempts.next():
         entry = await metadata.buckets.read_unchecked(bucket)
-        change = _quota_write(keys.bucket_quota_key(entry.bucket_id), quota, bucket)
+        change = _build_quota_write(keys.bucket_quota_key(entry.bucket_id), quota, bucket)
         if await _try_write(metadata, entry.unchanged, change):
             return
 
@@ -38,7 +38,7 @@ async def set_account_quota(metadata: Metadata, name_or_id: str, quota: Quota | 
     Raises NoSuchAccount or QuotaInvalid.
     """
     record = await metadata.accounts.get_by_name_or_id(name_or_id)
-    change = _quota_write(keys.account_quota_key(record.account_id), quota, "")
+    change = _build_quota_write(keys.account_quota_key(record.account_id), quota, "")
     if not await _try_write(metadata, exists(keys.account(record.account_id)), change):
         raise TooMuchContention(f"account {record.name} was deleted during the request")
 
@@ -79,7 +79,7 @@ async def change_settings(
             return new
 
 
-def _quota_write(key: bytes, quota: Quota | None, name: str) -> Operation:
+def _build_quota_write(key: bytes, quota: Quota | None, name: str) -> Operation:
     if quota is None:
         return DeleteRange(key)
     if quota == Quota():

@@ -38,7 +38,7 @@ class UsageRecord(Record, frozen=True, kw_only=True):
     parts: int = 0
     parts_bytes: int = 0
     incarnation: int | None = None
-    """The generation of the metadata in which `revision` was counted; a rebuild starts a new one.
+    """Identifies the metadata store that `revision` belongs to. A metadata rebuild changes it.
     None if the count is inexact or from an earlier release, so that no keeper continues from it.
     """
 
@@ -68,19 +68,19 @@ class StoreSettings(Record, frozen=True, kw_only=True):
     default_encryption: str = ""
     bucket_metrics: int = 0
     orphan_retention_hours: float | None = None
-    """How long the sweep keeps orphans, or None for the default."""
+    """How long unreferenced shards are kept before deletion, or None for the default."""
     recovery_speed: str = ""
     """The name of a `RecoverySpeed`, or "" for the default."""
     default_keep_seconds: int | None = None
-    """How long new buckets keep history. 0 is off, and so is None, which means that nobody chose."""
+    """How long new buckets keep history. Both 0 and None (never configured) mean no history."""
     default_keep_option_seconds: int | None = None
     """The value of `--default-keep` that a starting process last applied."""
     history_max_bytes: int = 0
     history_max_changes: int = 0
-    """The limits on each account's default history, where 0 selects the automatic limit."""
+    """Per-account limit on bucket history that is on by default. 0 selects an automatic limit."""
 
 
 class HistoryLimitRecord(Record, frozen=True, kw_only=True):
-    """The ids of the accounts whose default history has reached its limit."""
+    """The ids of the accounts whose on-by-default bucket history has reached its size limit."""
 
     accounts: tuple[str, ...]

@@ -114,10 +114,10 @@ async def roles_with_current_arns(
 ) -> list[IamEntity]:
     """Return the entities with the principals in their trust policies replaced by current ARNs."""
     names = await current_arns(identities, [p for each in entities for p in each.record.principals])
-    return [_role_with_arns(each, names) for each in entities]
+    return [_role_with_current_arns(each, names) for each in entities]
 
 
-def _role_with_arns(entity: IamEntity, names: Mapping[PolicyPrincipal, str]) -> IamEntity:
+def _role_with_current_arns(entity: IamEntity, names: Mapping[PolicyPrincipal, str]) -> IamEntity:
     record = entity.record
     if not record.principals:
         return entity

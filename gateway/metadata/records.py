@@ -17,7 +17,7 @@ from gateway.domain.storage.ciphertext import plain_size
 
 VERSION = 1
 HISTORY_VERSION = 2
-"""The version of a bucket record that has history settings. Its layout is that of version 1.
+"""The format version of a bucket record with history settings. Its layout equals version 1's.
 
 Releases without bucket history reject it, so they can neither write to the bucket without recording
 the change nor drop the settings.

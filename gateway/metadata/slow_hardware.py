@@ -23,7 +23,7 @@ class SlowHardwareRecord(Record, frozen=True, kw_only=True):
 
 
 def decode_slow_hardware(stored: KeyValue | None) -> SlowHardwareRecord:
-    """Decode the record. A damaged one counts as empty, because requests work without it."""
+    """Decode the list of slow nodes and drives. It is only a hint, so if damaged it is empty."""
     try:
         return SlowHardwareRecord() if stored is None else decode(SlowHardwareRecord, stored.value)
     except RecordError as error:

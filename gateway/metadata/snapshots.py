@@ -136,7 +136,7 @@ class SnapshotState(Record, frozen=True, kw_only=True):
 class MetadataRebuiltRecord(Record, frozen=True, kw_only=True):
     """Records that the metadata was rebuilt from the drives, or is older than the drives expect.
 
-    Garbage collection and the sweep pause until an operator confirms. `running` means that the
+    Garbage collection and orphan cleanup pause until an operator confirms. `running` means that the
     rebuild is not finished. `as_of_ms` and `revision` give the state that was rebuilt or found.
     `behind` means that later changes are not being restored.
     """
@@ -161,7 +161,7 @@ def is_included_in_snapshot(key: bytes) -> bool:
     return not key.startswith(_EXCLUDED_PREFIXES)
 
 
-def filter_included(changes: Iterable[KeyChange]) -> list[KeyChange]:
+def drop_excluded_keys(changes: Iterable[KeyChange]) -> list[KeyChange]:
     return [change for change in changes if not change[0].startswith(_EXCLUDED_PREFIXES)]
 
 
@@ -194,9 +194,9 @@ def estimate_changes_size_bytes(changes: Iterable[KeyChange]) -> int:
 
 
 def has_reached_part(state: SnapshotState, number: int, part: int) -> bool:
-    """Return whether the snapshot writer has reached or passed this part.
+    """Return whether the snapshot writer has reached or passed part `part` of snapshot `number`.
 
-    If so, a blob of this part that the metadata does not refer to is an orphan: rewriting `state`
+    If so, a blob of this part that the metadata does not refer to is an orphan: updating `state`
     stops the writer from still committing it. A higher snapshot number comes from another copy of
     the metadata and never counts as passed.
     """

@@ -13,7 +13,7 @@ from gateway.metadata import keys
 from gateway.metadata.bucket_history.changes import BucketChanges
 from gateway.metadata.bucket_history.history import BucketHistory
 from gateway.metadata.bucket_history.history_limit import (
-    are_settings_allowed_at_limit,
+    are_settings_allowed_when_full,
     history_limit_error,
 )
 from gateway.metadata.bucket_history.recorder import Recorder
@@ -31,7 +31,7 @@ from gateway.metadata.objects.commits import Commits
 from gateway.metadata.objects.object_changes import ObjectChanges
 from gateway.metadata.objects.read_leases import LongReads
 from gateway.metadata.objects.renames import Renames
-from gateway.metadata.objects.version_deletes import VersionDeletes
+from gateway.metadata.objects.version_deletes import BatchVersionDeleter
 from gateway.metadata.objects.version_store import VersionStore
 from gateway.metadata.record_authorization import check_bucket_access, check_object_access
 from gateway.metadata.records import BucketRecord
@@ -126,7 +126,7 @@ class Metadata:
         transactions: Transactions | None = None,
         buckets: Buckets | None = None,
     ) -> None:
-        """Create the repository. Only the canary passes `transactions` and `buckets`."""
+        """Create the repository. Only the self-test overrides `transactions` and `buckets`."""
         self.metastore = metastore
         self.transactions = transactions or Transactions(
             metastore,
@@ -158,7 +158,7 @@ class Metadata:
             metastore, transactions, buckets, self.snapshot, clock=clock, randomness=randomness
         )
         self.commits = Commits(metastore, transactions, buckets, self.quotas, self.versions, clock)
-        self.version_deletes = VersionDeletes(
+        self.version_deletes = BatchVersionDeleter(
             metastore, transactions, buckets, self.versions, clock
         )
         self.renames = Renames(transactions, self.versions, self.quotas, clock)
@@ -227,7 +227,7 @@ class Metadata:
         def change_within_limit(record: BucketRecord) -> BucketRecord:
             changed = change(record)
             is_limited = record.has_default_history and self._is_at_history_limit(record.owner)
-            if is_limited and not are_settings_allowed_at_limit(record, changed):
+            if is_limited and not are_settings_allowed_when_full(record, changed):
                 raise history_limit_error()
             return changed
 

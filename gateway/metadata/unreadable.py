@@ -35,7 +35,7 @@ from placement.metastore.interface import KeyValue
 
 _GROUP_ID_SIZE_BYTES = 16
 _GROUP_ID_MSGPACK_HEADER = bytes((0xC4, _GROUP_ID_SIZE_BYTES))
-"""The MessagePack header of a 16-byte value. The group is the first such field in a record."""
+"""The MessagePack header of a 16-byte value, used to find the blob group id in a damaged record."""
 _LONG_ARRAY, _SHORT_TEXT, _SHORT_TEXT_MAX = 0xDC, 0xA0, 32
 """The MessagePack headers of an array of over 15 elements and of a string under 32 bytes."""
 _PLACEHOLDER_ETAG = bytes(16)
@@ -58,11 +58,11 @@ def record_or_placeholder(record_key: bytes, value: bytes) -> ObjectRecord:
     try:
         return decode(ObjectRecord, value)
     except RecordError:
-        return _placeholder(record_key, value)
+        return _placeholder_record(record_key, value)
 
 
 def with_version_order(record: ObjectRecord, order: int) -> ObjectRecord:
-    """Return a record with the order and the id that a damaged version of this order is listed with."""
+    """Give a damaged version's placeholder the sort position `order`, and an id derived from it."""
     return msgspec.structs.replace(record, order=order, version_id=_version_id_of(order))
 
 
@@ -117,7 +117,7 @@ def attributes_of_listed_version(version: ListedVersion) -> ObjectRecord:
                 modified_ms=version.modified_ms,
                 **fields,
             )
-    return _placeholder(b"", b"")
+    return _placeholder_record(b"", b"")
 
 
 def _decode_with_placeholders(
@@ -137,7 +137,7 @@ def _decode_with_placeholders(
         return heads
 
 
-def _placeholder(record_key: bytes, value: bytes) -> UnreadableRecord:
+def _placeholder_record(record_key: bytes, value: bytes) -> UnreadableRecord:
     fields = _placeholder_fields(record_key, value)
     named = {name: getattr(fields, name) for name in ObjectRecord.__struct_fields__}
     return UnreadableRecord(**named, stored=value)

@@ -1,4 +1,4 @@
-"""An in-memory copy of a key family, kept current by a watch."""
+"""An in-memory copy of the metadata keys under one prefix, kept current by a watch."""
 
 import asyncio
 import contextlib

@@ -55,7 +55,7 @@ class MinioCaller:
         if not has_minio_policy(principal):
             return caller
         session, policies = principal.session_policy, principal.policies
-        requests = [self._admin_request(each, condition_keys) for each in actions]
+        requests = [self._access_request(each, condition_keys) for each in actions]
         for request in requests:
             if evaluate(policies if session is None else (*policies, session), request).denied:
                 raise iam.access_denied_error(principal.arn, request.action, "*")
@@ -73,7 +73,7 @@ class MinioCaller:
         Besides the account's root, that takes a MinIO policy. A wildcard in an IAM policy was not
         written with this action in mind.
         """
-        principal, request = self.principal, self._admin_request(action)
+        principal, request = self.principal, self._access_request(action)
         from_minio = [each for each in principal.policies if each.is_from_minio]
         if not self.is_account_root and not (
             has_minio_policy(principal)
@@ -82,14 +82,16 @@ class MinioCaller:
         ):
             raise iam.access_denied_error(principal.arn, action, "*")
 
-    def _admin_request(
+    def _access_request(
         self, action: str, condition_keys: Mapping[str, Sequence[str]] | None = None
     ) -> AccessRequest:
-        keys = call_condition_keys(self._call(self.principal, {}), self.account_id, condition_keys)
+        keys = call_condition_keys(
+            self._iam_call(self.principal, {}), self.account_id, condition_keys
+        )
         return AccessRequest(to_policy_caller(self.principal), action, "*", keys)
 
     async def root_name(self) -> str:
-        """Return the first access key of the account's root, which is its name in MinIO's terms."""
+        """Return the account root's first access key, which MinIO treats as its user name."""
         root = await find_key_holder(self.identities, self.account_id, None)
         return next(iter(root.record.access_keys), root.name)
 
@@ -118,9 +120,9 @@ class MinioCaller:
 
     async def require_permission(self, name: str, **parameters: str) -> None:
         """Raise AccessDenied unless the caller may run the IAM action with these parameters."""
-        await authorize(ACTIONS[name], self._call(self._iam_principal, parameters))
+        await authorize(ACTIONS[name], self._iam_call(self._iam_principal, parameters))
 
-    def _call(self, principal: Principal, parameters: Mapping[str, str]) -> ActionCall:
+    def _iam_call(self, principal: Principal, parameters: Mapping[str, str]) -> ActionCall:
         http_context = self.http_context
         return ActionCall(
             http_context.context.metadata, principal, IamForm(parameters), http_context
@@ -133,11 +135,11 @@ class MinioCaller:
         return await ACTIONS[name].handle(call)
 
     async def find(self, kind: EntityKind, name: str) -> IamEntity:
-        """Look up an entity in the caller's account. Raises NoSuchEntity."""
+        """Look up an IAM user, group or policy in the caller's account. Raises NoSuchEntity."""
         return await self.identities.find(self.account_id, kind, name)
 
     async def try_find(self, kind: EntityKind, name: str) -> IamEntity | None:
-        """Look up an entity in the caller's account, or return None if it does not exist."""
+        """Look up an IAM user, group or policy in the caller's account, or return None."""
         try:
             return await self.find(kind, name)
         except IamError as error:
@@ -145,8 +147,8 @@ class MinioCaller:
                 raise
             return None
 
-    async def find_for_writing(self, kind: EntityKind, name: str) -> IamEntity | None:
-        """Validate the name of an entity that may have to be created, and return it if it exists."""
+    async def validate_and_find(self, kind: EntityKind, name: str) -> IamEntity | None:
+        """Check that `name` is valid for a new IAM entity. Return the existing entity, or None."""
         if len(name) > _NAME_LENGTH_MAX or not iam.MINIO_NAME_PATTERN.fullmatch(name):
             raise invalid_input(
                 f"A {kind.word} name must have 1 to {_NAME_LENGTH_MAX} letters, digits, single spaces or characters from _ + = , . @ : -"
@@ -160,7 +162,7 @@ class MinioCaller:
         return entity
 
     async def create(self, kind: EntityKind, name: str, **fields: Any) -> IamEntity:
-        """Create an entity with these record fields, without checking the caller's permissions."""
+        """Create an IAM entity with these fields, without checking the caller's permissions."""
         record = draft_iam_record(path="/", **fields)
         return await self.identities.create(self.account_id, kind, name, record)
 

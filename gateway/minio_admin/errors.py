@@ -15,7 +15,7 @@ _NOT_FOUND_ERRORS_BY_SUBJECT: Final = {
         "The specified service account is not found (Specified service account does not exist)",
     ),
 }
-"""MinIO's codes and messages by subject, with room for IAM's message as the cause.
+"""MinIO's "not found" codes and message templates by entity type. IAM's message is filled in.
 
 Terraform's provider for MinIO searches these messages, and compares the last one as a whole.
 """

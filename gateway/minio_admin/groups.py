@@ -59,7 +59,7 @@ async def _add_members(caller: MinioCaller, name: str, members: list[str]) -> No
         await caller.require_permission("AddUserToGroup", GroupName=name)
     for each in members:
         await caller.find(USER, each)
-    if await caller.find_for_writing(GROUP, name) is None:
+    if await caller.validate_and_find(GROUP, name) is None:
         await caller.require_permission("CreateGroup", GroupName=name)
         await caller.create(GROUP, name)
     for each in members:

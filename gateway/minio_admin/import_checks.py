@@ -13,8 +13,8 @@ from gateway.minio_admin.request import MinioAdminRequest
 from gateway.operations.objects.encryption import generate_encryption_key
 
 
-async def read_space(context: Context, _request: MinioAdminRequest) -> Any:
-    """Return the `StoreSpace`. Drives that share a disk count once."""
+async def read_free_space(context: Context, _request: MinioAdminRequest) -> Any:
+    """Return each disk's free space and the erasure schemes. A shared disk counts once."""
     topology = context.objects.topology
     reports = {report.drive: report for report in await topology.poll()}
     disks = {
@@ -28,7 +28,7 @@ async def read_space(context: Context, _request: MinioAdminRequest) -> Any:
 
 
 async def check_kms_key(context: Context, request: MinioAdminRequest) -> None:
-    """Raise the error that an upload with this KMS key would get."""
+    """Check that uploads can use the requested KMS key. If not, raise the error they would get."""
     headers = {ENCRYPTION_HEADER: KMS, KEY_ID_HEADER: request.required_parameter("name")}
     settings = requested_encryption(headers, None)
     assert settings is not None
@@ -36,6 +36,6 @@ async def check_kms_key(context: Context, request: MinioAdminRequest) -> None:
 
 
 async def check_bucket_policy(context: Context, request: MinioAdminRequest) -> None:
-    """Raise the error that a new bucket would respond with to the policy in the body."""
+    """Validate the bucket policy in the request's body as if it were set on a new bucket."""
     policy = validate_bucket_policy(request.body, request.required_parameter("bucket"))
     await bind_principals(context.metadata.identities, context.metadata.accounts, policy)

@@ -6,31 +6,31 @@ from typing import Final
 import msgspec
 
 OWN_PATH_PREFIX: Final = "ostraka/"
-"""The start of the admin API paths that MinIO does not have."""
+"""The path prefix of Ostraka's own extensions to MinIO's admin API."""
 IMPORT_PATH: Final = "ostraka/imported-identities"
-"""The route of the identities within MinIO's admin API."""
+"""The path for importing and listing identities, an extension to MinIO's admin API."""
 SPACE_PATH: Final = "ostraka/import-space"
 KMS_CHECK_PATH: Final = "ostraka/check-kms-key"
 POLICY_CHECK_PATH: Final = "ostraka/check-bucket-policy"
 DEPLOYMENT_PREFIX: Final = "MinIO "
-"""The start of an origin that holds a deployment ID. Any other origin is a URL."""
+"""Shows that an import's source is identified by its MinIO deployment ID instead of its URL."""
 
 
 def may_be_same_source(origin: str, other: str) -> bool:
-    """Return whether two origins may name one source. Only deployment IDs prove the opposite."""
+    """Return whether two import sources may be one server. Only deployment IDs rule that out."""
     are_ids = origin.startswith(DEPLOYMENT_PREFIX) and other.startswith(DEPLOYMENT_PREFIX)
     return origin == other or bool(origin and other and not are_ids)
 
 
 class StoreSpace(msgspec.Struct, frozen=True):
-    """The disks that accept shards, and the schemes by storage class. "" is the default class."""
+    """The free space of writable disks, and the schemes by storage class ("" is the default)."""
 
     free_bytes_of_disks: list[int]
     schemes: dict[str, str]
 
 
-class ItemKind(StrEnum):
-    """The type of an imported identity. An identity can refer only to the types before its own."""
+class IdentityKind(StrEnum):
+    """The type of an imported identity, in dependency order: each may refer to those above it."""
 
     POLICY = "policy"
     GROUP = "group"
@@ -45,7 +45,7 @@ class ImportItem(msgspec.Struct, frozen=True, omit_defaults=True):
     account, or None for the root. `label` is what MinIO calls a service account's name.
     """
 
-    kind: ItemKind
+    kind: IdentityKind
     name: str
     document: object = None
     secret: str = ""
@@ -62,7 +62,7 @@ class ImportItem(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ImportResult(msgspec.Struct, frozen=True):
-    """Whether the identity was missing, and otherwise which of its properties were different."""
+    """The result of importing an identity: whether it is new, or else which properties differed."""
 
     is_new: bool = False
     differences: tuple[str, ...] = ()

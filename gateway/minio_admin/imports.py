@@ -1,4 +1,4 @@
-"""The handlers behind `ostraka import`, which bring one identity at a time to a given state.
+"""The handlers with which `ostraka import` creates or updates one IAM identity at a time.
 
 An imported identity records its `origin`, which names the source. An import changes or deletes only
 identities of its own origin. Only an account's root may use these routes.
@@ -22,28 +22,35 @@ from gateway.metadata.identities.service_accounts import ServiceAccount
 from gateway.metadata.records import AccessKeyRecord, ServiceAccountRecord
 from gateway.minio_admin import groups, policies, users
 from gateway.minio_admin.caller import MinioCaller
-from gateway.minio_admin.import_items import ImportItem, ImportResult, ItemKind, may_be_same_source
+from gateway.minio_admin.import_items import (
+    IdentityKind,
+    ImportItem,
+    ImportResult,
+    may_be_same_source,
+)
 from gateway.minio_admin.request import MinioAdminRequest, invalid_input
 from gateway.minio_admin.service_accounts import with_policy
 
-_ENTITY_KINDS = {ItemKind.POLICY: POLICY, ItemKind.GROUP: GROUP, ItemKind.USER: USER}
+_ENTITY_KINDS = {IdentityKind.POLICY: POLICY, IdentityKind.GROUP: GROUP, IdentityKind.USER: USER}
 
 
-async def put_imported(caller: MinioCaller, request: MinioAdminRequest) -> Any:
+async def import_identity(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     """Create or update one identity. With `dry-run=true`, only report the differences."""
     origin = _parse_origin(caller, request)
     try:
         item = msgspec.json.decode(request.body, type=ImportItem)
     except (ValueError, RecursionError) as error:
         raise invalid_input(f"The request body is invalid: {error}.") from None
-    importer = _Importer(caller, item, origin, dry_run=request.query.get("dry-run") == "true")
+    importer = _IdentityImporter(
+        caller, item, origin, dry_run=request.query.get("dry-run") == "true"
+    )
     return msgspec.to_builtins(await importer.run())
 
 
-async def list_imported(caller: MinioCaller, request: MinioAdminRequest) -> Any:
-    """Return the names of the identities that were imported from an origin, by kind.
+async def list_imported_names(caller: MinioCaller, request: MinioAdminRequest) -> Any:
+    """Return the names of the identities that were imported from one source server, by kind.
 
-    With `include-uncertain`, origins that may name the same source count too.
+    With `include-uncertain`, sources that may be the same server are included.
     """
     origin = _parse_origin(caller, request)
     matches = may_be_same_source if "include-uncertain" in request.query else operator.eq
@@ -55,7 +62,7 @@ async def list_imported(caller: MinioCaller, request: MinioAdminRequest) -> Any:
         ]
         for kind, entities in _ENTITY_KINDS.items()
     }
-    names[ItemKind.SERVICE_ACCOUNT] = [
+    names[IdentityKind.SERVICE_ACCOUNT] = [
         each.access_key
         for each in await service_accounts.list_service_accounts(
             caller.identities, caller.account_id
@@ -71,8 +78,8 @@ def _parse_origin(caller: MinioCaller, request: MinioAdminRequest) -> str:
     return request.required_parameter("origin")
 
 
-class _Importer:
-    """Compares one item with the stored identity, and applies the differences."""
+class _IdentityImporter:
+    """Imports one user, group, policy or service account, changing only what differs."""
 
     def __init__(
         self, caller: MinioCaller, item: ImportItem, origin: str, *, dry_run: bool
@@ -87,13 +94,13 @@ class _Importer:
     async def run(self) -> ImportResult:
         """Import the item. Raises IamError."""
         match self._item.kind:
-            case ItemKind.POLICY:
+            case IdentityKind.POLICY:
                 return await self._import_policy()
-            case ItemKind.GROUP:
+            case IdentityKind.GROUP:
                 return await self._import_group()
-            case ItemKind.USER:
+            case IdentityKind.USER:
                 return await self._import_user()
-            case ItemKind.SERVICE_ACCOUNT:
+            case IdentityKind.SERVICE_ACCOUNT:
                 return await self._import_service_account()
 
     async def _import_policy(self) -> ImportResult:
@@ -144,7 +151,7 @@ class _Importer:
             joined = {each.record.name for each in found if each is not None}
             result = _result_from_comparisons(
                 secret=key is not None
-                and self._identities.credentials.open_secret(key) == item.secret,
+                and self._identities.credentials.decrypt_secret(key) == item.secret,
                 status=key is not None and key.active is item.is_enabled and not key.expires_ms,
                 policies=attached == set(item.policies) and self._has_no_own_policies(user),
                 groups=joined == set(item.groups),
@@ -183,13 +190,13 @@ class _Importer:
                     identities, account_id, item.parent, wanted
                 )
             return ImportResult(is_new=True)
-        is_same_parent = await self._is_parent(stored.user_id)
+        is_same_parent = await self._is_expected_parent(stored.user_id)
         result = _result_from_comparisons(
             parent=is_same_parent,
             secret=stored.secret == item.secret,
             status=stored.settings.active is item.is_enabled,
             expiry=stored.expires_ms == item.expires_ms,
-            policy=_unpack(stored.settings.policy) == _unpack(wanted.settings.policy),
+            policy=_policy_json(stored.settings.policy) == _policy_json(wanted.settings.policy),
             name=stored.settings.name == item.label,
             description=stored.settings.description == item.description,
         )
@@ -204,7 +211,7 @@ class _Importer:
                 )
         return result
 
-    async def _is_parent(self, user_id: str) -> bool:
+    async def _is_expected_parent(self, user_id: str) -> bool:
         parent = self._item.parent
         if parent is not None and await self._caller.try_find(USER, parent) is None:
             return False
@@ -213,7 +220,7 @@ class _Importer:
         ).user_id == user_id
 
     def _should_write_identity(self, result: ImportResult, origin: str) -> bool:
-        """Return whether to change an identity. Raises IamError if it has another origin."""
+        """Return whether to write an identity. Raises IamError if this source did not create it."""
         if result.differences and origin != self._origin:
             raise IamError(
                 IamErrorCode.ENTITY_ALREADY_EXISTS,
@@ -229,7 +236,7 @@ class _Importer:
         return not inline or entity.record.origin == self._origin
 
     async def _find(self, kind: EntityKind) -> IamEntity | None:
-        return await self._caller.find_for_writing(kind, self._item.name)
+        return await self._caller.validate_and_find(kind, self._item.name)
 
     async def _read_access_key(self) -> AccessKeyRecord | None:
         wanted = [keys.access_key(self._item.name)]
@@ -265,12 +272,12 @@ def _result_from_comparisons(**is_same: bool) -> ImportResult:
     return ImportResult(differences=tuple(name for name, same in is_same.items() if not same))
 
 
-def _unpack(policy: bytes) -> bytes:
+def _policy_json(policy: bytes) -> bytes:
     return policy and unpack_policy(policy)
 
 
 def _is_untranslated_canned_policy(policy: IamEntity, wanted: policies.TranslatedPolicy) -> bool:
-    """Return whether an earlier release created this canned policy, which may then be replaced."""
+    """Return whether this is an older release's replaceable copy of a built-in MinIO policy."""
     canned = CANNED_POLICIES.get(policy.record.name)
     return (
         canned is not None

@@ -25,7 +25,7 @@ ATTACH_ACTIONS: Final = ("admin:AttachUserOrGroupPolicy", "admin:UpdatePolicyAss
 
 
 class TranslatedPolicy(NamedTuple):
-    """The document that Ostraka evaluates and MinIO's original, both packed for storage."""
+    """A MinIO policy translated to IAM's dialect, and its original text, packed for storage."""
 
     document: bytes
     original: bytes
@@ -45,7 +45,7 @@ def translate_policy(text: str, *, check_spelling: bool = True) -> TranslatedPol
 async def add_policy(caller: MinioCaller, request: MinioAdminRequest) -> None:
     """Create a policy, or replace the document of an existing one."""
     name = request.required_parameter("name")
-    policy = await caller.find_for_writing(POLICY, name)
+    policy = await caller.validate_and_find(POLICY, name)
     if policy is None:
         await caller.require_permission("CreatePolicy", PolicyName=name)
     else:

@@ -60,7 +60,7 @@ _SIGNED_REGION_PATTERN: Final = re.compile(r"Credential=[^,\s]*/\d{8}/([^/,]*)/s
 class MinioRoute(NamedTuple):
     """A MinIO admin API handler, and whether its request and response bodies are encrypted.
 
-    Any one of `admin_actions` permits the request. Without them, the handler names its own.
+    Any one of `admin_actions` permits the request. If it is empty, the handler must authorize.
     """
 
     handle: Callable[[MinioCaller, MinioAdminRequest], Awaitable[Any]]
@@ -125,8 +125,8 @@ _ROUTES: Final = {
     ),
     ("GET", "datausageinfo"): MinioRoute(usage.data_usage_info),
     ("GET", "accountinfo"): MinioRoute(usage.account_info),
-    ("PUT", IMPORT_PATH): MinioRoute(imports.put_imported, encrypted_request=True),
-    ("GET", IMPORT_PATH): MinioRoute(imports.list_imported),
+    ("PUT", IMPORT_PATH): MinioRoute(imports.import_identity, encrypted_request=True),
+    ("GET", IMPORT_PATH): MinioRoute(imports.list_imported_names),
 }
 _STORE_ROUTES: Final[
     dict[tuple[str, str], Callable[[Context, MinioAdminRequest], Awaitable[Any]]]
@@ -135,7 +135,7 @@ _STORE_ROUTES: Final[
     ("GET", "storageinfo"): store.storage_info,
     ("PUT", "set-bucket-quota"): store.set_bucket_quota,
     ("GET", "get-bucket-quota"): store.get_bucket_quota,
-    ("GET", SPACE_PATH): import_checks.read_space,
+    ("GET", SPACE_PATH): import_checks.read_free_space,
     ("PUT", KMS_CHECK_PATH): import_checks.check_kms_key,
     ("PUT", POLICY_CHECK_PATH): import_checks.check_bucket_policy,
 }

@@ -45,7 +45,7 @@ async def add_service_account(caller: MinioCaller, request: MinioAdminRequest) -
 async def update_service_account(caller: MinioCaller, request: MinioAdminRequest) -> None:
     """Change the fields of a service account that the request names, and keep the others."""
     body = request.document()
-    current, user = await _find(caller, request)
+    current, user = await _find_service_account(caller, request)
     expiry, status = optional_text(body, "newExpiration"), optional_text(body, "newStatus")
     expires_ms = _parse_future_expiry(caller, expiry) if expiry else current.expires_ms
     # Changing a secret or policy gives as much power as creating a key.
@@ -73,7 +73,7 @@ async def update_service_account(caller: MinioCaller, request: MinioAdminRequest
 
 
 async def delete_service_account(caller: MinioCaller, request: MinioAdminRequest) -> None:
-    account, user = await _find(caller, request)
+    account, user = await _find_service_account(caller, request)
     await _authorize(caller, "admin:RemoveServiceAccount", "DeleteAccessKey", user)
     await service_accounts.delete_service_account(
         caller.identities, caller.account_id, account.access_key, account.user_id
@@ -82,7 +82,7 @@ async def delete_service_account(caller: MinioCaller, request: MinioAdminRequest
 
 async def service_account_info(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     """Describe a service account, with its own policy or else the policies of its parent."""
-    account, user = await _find(caller, request)
+    account, user = await _find_service_account(caller, request)
     await _authorize(caller, _LIST_ADMIN_ACTION, "ListAccessKeys", user)
     settings = account.settings
     if settings.policy:
@@ -90,21 +90,21 @@ async def service_account_info(caller: MinioCaller, request: MinioAdminRequest) 
     else:
         policy = await effective_policy_document(caller, await caller.try_find(USER, user or ""))
     parent = user or await caller.root_name()
-    description = {**_describe(settings, parent, account.expires_ms), "policy": policy}
+    description = {**_account_fields(settings, parent, account.expires_ms), "policy": policy}
     if not account.expires_ms:
         del description["expiration"]  # mc takes the Unix epoch for "never" only in listings
     return description
 
 
 async def list_service_accounts(caller: MinioCaller, request: MinioAdminRequest) -> Any:
-    """List the service accounts of one parent."""
+    """List the service accounts that belong to one user or to the account's root."""
     user = await _resolve_parent(caller, request.query.get("user", ""))
     await _authorize(caller, _LIST_ADMIN_ACTION, "ListAccessKeys", user)
     return {"accounts": await _list_for_parent(caller, user)}
 
 
 async def list_access_keys(caller: MinioCaller, request: MinioAdminRequest) -> Any:
-    """List the service accounts of several parents. Temporary credentials are not stored."""
+    """List several users' service accounts. Temporary credentials are not stored, so not listed."""
     parents: list[str | None]
     if request.query.get("all") == "true":
         await caller.for_admin_action("admin:ListUsers").require_permission("ListUsers")
@@ -172,7 +172,7 @@ async def _resolve_parent(caller: MinioCaller, name: str) -> str | None:
     return None if name in root.record.access_keys else name
 
 
-async def _find(
+async def _find_service_account(
     caller: MinioCaller, request: MinioAdminRequest
 ) -> tuple[ServiceAccount, str | None]:
     """Return the requested service account and its user's name.
@@ -196,13 +196,16 @@ async def _list_for_parent(caller: MinioCaller, user: str | None) -> list[dict[s
     parent = user or await caller.root_name()
     records = await service_accounts.list_service_accounts(identities, account_id, holder.user_id)
     return [
-        {"accessKey": each.access_key, **_describe(each.service_account, parent, each.expires_ms)}
+        {
+            "accessKey": each.access_key,
+            **_account_fields(each.service_account, parent, each.expires_ms),
+        }
         for each in records
         if each.service_account is not None
     ]
 
 
-def _describe(settings: ServiceAccountRecord, parent: str, expires_ms: int) -> dict[str, Any]:
+def _account_fields(settings: ServiceAccountRecord, parent: str, expires_ms: int) -> dict[str, Any]:
     return {
         "parentUser": parent,
         "accountStatus": "on" if settings.active else "off",

@@ -72,7 +72,7 @@ def _describe_drive(context: Context, drive_id: DriveId) -> dict[str, str]:
 
 
 async def server_info(context: Context, _request: MinioAdminRequest) -> dict[str, Any]:
-    """Describe each machine and its drives, and the total usage. Gateways know no uptimes."""
+    """Describe each machine and its drives, and the total usage. Uptimes are not available."""
     usage = summarize_usage(context.metadata.quotas.usage.values())
     topology = context.objects.topology
     offline = topology.offline

@@ -46,7 +46,7 @@ async def add_user(caller: MinioCaller, request: MinioAdminRequest) -> None:
     await caller.require_permission("CreateAccessKey", UserName=name)
     if not active:
         await caller.require_permission("UpdateAccessKey", UserName=name)
-    user = await caller.find_for_writing(USER, name)
+    user = await caller.validate_and_find(USER, name)
     if user is None:
         await caller.require_permission("CreateUser", UserName=name)
         await caller.create(USER, name)

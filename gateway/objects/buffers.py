@@ -152,9 +152,9 @@ class BatchLayout(msgspec.Struct, frozen=True):
     slot_size_bytes: int
     """Space for one padded stripe."""
     regions: int
-    """Number of distinct shard parts: k + m, or 1 if all shards are copies."""
+    """Number of distinct shards in an encoded batch: k + m, or 1 if all shards are copies."""
     part_size_bytes: int
-    """Space for one shard's part, a multiple of the block size."""
+    """Buffer space for one shard's share of a batch of stripes, a multiple of the block size."""
 
     @classmethod
     def for_geometry(
@@ -172,7 +172,7 @@ class BatchLayout(msgspec.Struct, frozen=True):
         assert stripes >= 1, "the buffers are too small for this scheme"
         return cls(stripes, slot, regions, part)
 
-    def region_start(self, index: int) -> int:
+    def shard_start(self, index: int) -> int:
         """Return the offset of shard `index` in the buffer that holds an encoded batch."""
         return 0 if self.regions == 1 else index * self.part_size_bytes
 
@@ -186,7 +186,7 @@ class WriteBuffers:
     """
 
     def __init__(self, scheme: Scheme, count: int, before: "WriteBuffers | None" = None) -> None:
-        """Size the pools for `scheme` at any width, and at least as large as `before`."""
+        """Size the buffers for `scheme` and its narrower forms, and no smaller than in `before`."""
         buffer, region = _buffer_sizes(scheme)
         if before is not None:
             buffer = max(buffer, before.buffers.size_bytes)
@@ -210,7 +210,7 @@ class WriteBuffers:
 def _buffer_sizes(scheme: Scheme) -> tuple[int, int]:
     """Return the sizes of the receive buffer and the encoding buffer that `scheme` needs.
 
-    They fit a full batch, or one stripe at reduced width.
+    They fit a full batch of stripes, or one stripe if too few drives force a narrower scheme.
     """
     full = _region_size_bytes(scheme.k, scheme.m, scheme.stripe_size_bytes, BATCH_STRIPES)
     narrow = _region_size_bytes(min(2, scheme.k), scheme.m, scheme.stripe_size_bytes, 1)

@@ -17,7 +17,7 @@ ADMISSION_CANDIDATES_MAX = 8192
 
 
 class HotBlobCache:
-    """Holds verified blobs from their second read on, so that a scan does not fill it."""
+    """Caches small verified blobs once they are read twice, so that a scan does not fill it."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -32,7 +32,7 @@ class HotBlobCache:
         return entry[1] if entry is not None and entry[0] > self._clock.monotonic() else None
 
     def record_read(self, blob: bytes, content: bytes) -> None:
-        """Note that a blob was read from its shards, and keep it if that has happened before."""
+        """Record that a blob was read from its shards, and cache it if this is a repeated read."""
         now = self._clock.monotonic()
         if blob in self._entries:
             self._remove(blob)

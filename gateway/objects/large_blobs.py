@@ -38,11 +38,11 @@ finished.
 WRITE_TIMEOUT_SECONDS = 60.0
 """The write timeout when most writes are still running, as when drives share a busy disk."""
 RELEASE_BUFFERS_AFTER_SECONDS = 0.05
-"""Time to fill a buffer after which a slow request must release its other pooled memory."""
+"""If a client takes this long to fill one buffer, its upload releases its other pooled buffers."""
 SLOW_CLIENT_THRESHOLD_SECONDS = 1.0
-"""Time to fill a buffer after which the pool may allocate an extra one for other requests."""
+"""If a client takes this long to fill a buffer, the pool may allocate an extra one for others."""
 BUFFER_FILL_TIMEOUT_SECONDS = 60.0
-"""Time to fill a buffer (under 35 kB/s) after which a request fails if others are waiting."""
+"""An upload fails if it takes this long to fill a buffer (under 35 kB/s) while others wait."""
 CONCURRENT_BATCHES_MAX = 2
 """Maximum number of batches of one body that are being encoded or written at once."""
 
@@ -55,7 +55,7 @@ class WriterThreads(msgspec.Struct, frozen=True):
     """Threads that only wait for disk I/O."""
 
 
-class _Batch(msgspec.Struct):
+class _StripeBatch(msgspec.Struct):
     """Consecutive stripes of a body that are received into one buffer and encoded together."""
 
     buffer: memoryview
@@ -179,7 +179,7 @@ class LargeWriter:
         """Open the shard files in a disk thread, because opening can hang on a stuck drive."""
         shards = [shard for shard in self._staged.shards if shard.path]
         while shards:
-            opening = self._threads.disks.submit(self._open, shards)
+            opening = self._threads.disks.submit(self._open_files_blocking, shards)
             self._abandoned.append(opening)
             _, late = await asyncio.wait(
                 (asyncio.wrap_future(opening),), timeout=LAGGING_DRIVE_TIMEOUT_SECONDS
@@ -195,7 +195,7 @@ class LargeWriter:
 
     async def _fill_batch_releasing_if_slow(
         self, body: DecodedBody, buffer: memoryview, first: int, buffers: list[memoryview]
-    ) -> _Batch:
+    ) -> _StripeBatch:
         """Fill the buffer from the body, releasing other pooled memory if the client is slow.
 
         Raises RequestTimeout after `BUFFER_FILL_TIMEOUT_SECONDS` if other requests need a buffer.
@@ -260,8 +260,8 @@ class LargeWriter:
             if is_late:
                 pool.end_slow_buffer_exemption()
 
-    async def _start_batch(self, batch: _Batch, append: AppendToShard) -> None:
-        """Start to encode, write and send a batch. Its MD5 is already queued."""
+    async def _start_batch(self, batch: _StripeBatch, append: AppendToShard) -> None:
+        """Start to encode a batch of stripes and write its shards. The caller queues its MD5."""
         while len(self._lanes) >= CONCURRENT_BATCHES_MAX:
             await self._finish_oldest_write()
         regions = self._memory.regions
@@ -286,7 +286,7 @@ class LargeWriter:
         previous: asyncio.Task[None] | None,
         append: AppendToShard,
     ) -> None:
-        """Send a batch's remote parts to all their nodes at once, as soon as it is encoded.
+        """Send the shard data of a batch of stripes to all remote nodes, once it is encoded.
 
         An append has no offset, so it must wait until the previous one has been acknowledged.
         """
@@ -306,7 +306,7 @@ class LargeWriter:
 
         Threads can still be running if the request was canceled.
         """
-        if self._defer_release([*self._coding, *self._last_md5], buffers):
+        if self._defer_buffer_release([*self._coding, *self._last_md5], buffers):
             return
         while buffers:
             self._memory.buffers.release(buffers.pop())
@@ -315,7 +315,7 @@ class LargeWriter:
                 self._free_unfinished_batches()
             )
             return
-        if self._defer_release(self._abandoned, buffers):
+        if self._defer_buffer_release(self._abandoned, buffers):
             return
         for file in self._files.values():
             file.close()
@@ -331,8 +331,10 @@ class LargeWriter:
             await self._free_oldest_batch()
         self._release_when_idle([])
 
-    def _defer_release(self, futures: Sequence[Future[None]], buffers: list[memoryview]) -> bool:
-        """Return True, and retry releasing the buffers later, if a future is still running."""
+    def _defer_buffer_release(
+        self, futures: Sequence[Future[None]], buffers: list[memoryview]
+    ) -> bool:
+        """If a future is still running, schedule the buffers' release for later and return True."""
         running = next((future for future in futures if not future.done()), None)
         if running is None:
             return False
@@ -352,8 +354,8 @@ class LargeWriter:
 
     async def _fill_batch_from_body(
         self, body: DecodedBody, buffer: memoryview, first: int
-    ) -> _Batch:
-        batch = _Batch(buffer, first, [])
+    ) -> _StripeBatch:
+        batch = _StripeBatch(buffer, first, [])
         last = min(first + self._layout.stripes, self._geometry.stripes)
         for position, stripe in enumerate(range(first, last)):
             size = self._geometry.stripe_bytes(stripe)
@@ -368,7 +370,7 @@ class LargeWriter:
             batch.sizes.append(size)
         return batch
 
-    def _received_views(self, batch: _Batch) -> list[memoryview]:
+    def _received_views(self, batch: _StripeBatch) -> list[memoryview]:
         """Return a batch's bytes without the padding between stripes, in one view if possible."""
         slot = self._layout.slot_size_bytes
         if all(size == slot for size in batch.sizes[:-1]):
@@ -463,7 +465,7 @@ class LargeWriter:
 
     # These run in threads
 
-    def _open(self, shards: Sequence[StagedShard]) -> None:
+    def _open_files_blocking(self, shards: Sequence[StagedShard]) -> None:
         for shard in shards:
             index = shard.shard.index
             try:
@@ -474,7 +476,7 @@ class LargeWriter:
             if self._files.setdefault(index, file) is not file:
                 file.close()  # this thread was slow, and another has opened the file
 
-    def _encode_and_submit_batch(self, batch: _Batch, lane: _BatchWrite) -> None:
+    def _encode_and_submit_batch(self, batch: _StripeBatch, lane: _BatchWrite) -> None:
         """Update the digests other than MD5, encode the batch and submit its disk writes."""
         region = lane.region
         assert region is not None
@@ -486,7 +488,7 @@ class LargeWriter:
         for index, shard in enumerate(self._staged.shards):
             if index in self._staged.failed:
                 continue
-            start = self._layout.region_start(index)
+            start = self._layout.shard_start(index)
             if not shard.path:
                 lane.remote[index] = region[start + ahead : start + end]
                 continue
@@ -496,13 +498,13 @@ class LargeWriter:
             pieces.append(_ShardPiece(index, self._files[index], part, offset - ahead))
         self._submit_disk_writes(lane, pieces)
 
-    def _encode_batch_into_region(self, batch: _Batch, region: memoryview, at: int) -> int:
+    def _encode_batch_into_region(self, batch: _StripeBatch, region: memoryview, at: int) -> int:
         """Encode a batch of stripes into `region`, which has one section for each shard.
 
         Writing starts `at` bytes into each section. Return the offset in a section at which it ends.
         """
         k, width = self._codec.k, self._layout.regions
-        starts = [self._layout.region_start(index) for index in range(width)]
+        starts = [self._layout.shard_start(index) for index in range(width)]
         slot = self._layout.slot_size_bytes
         for position, size in enumerate(batch.sizes):
             stripe = batch.buffer[position * slot : (position + 1) * slot]

@@ -56,10 +56,10 @@ class LocalSmallReader:
         order = self._topology.expected_drives(blob, ref.k + ref.m)
         length = CHECKSUM_SIZE_BYTES + -(-size // ref.k)
         if ref.k == 1:
-            return self._read_copy(blob, order, length)
+            return self._read_replica(blob, order, length)
         return self._read_stripe(ref, blob, order[: ref.k], length)
 
-    def _read_copy(self, blob: BlobId, drives: Sequence[MapDrive], length: int) -> bytes | None:
+    def _read_replica(self, blob: BlobId, drives: Sequence[MapDrive], length: int) -> bytes | None:
         unhealthy = self._topology.unhealthy
         for index, drive in enumerate(drives):
             node = self._sync_reader_for_node(drive.node)

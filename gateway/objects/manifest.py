@@ -49,7 +49,7 @@ async def blob_layouts(record: ObjectRecord, objects: ObjectStore) -> list[BlobL
     ]
 
 
-async def visible_parts(record: ObjectRecord, objects: ObjectStore) -> tuple[PartRef, ...]:
+async def client_visible_parts(record: ObjectRecord, objects: ObjectStore) -> tuple[PartRef, ...]:
     """Return the parts of an object that clients can see.
 
     A copy of a multipart object has none: it shares its source's blobs, but to S3 it is a single

@@ -1,4 +1,4 @@
-"""Streams ranges of blobs as plaintext, one step at a time and within the `ReadBudget`."""
+"""Streams ranges of blobs as plaintext, a few stripes at a time, within a shared memory limit."""
 
 from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import NamedTuple, Protocol
@@ -12,7 +12,7 @@ from gateway.domain.storage.ranges import ReadStep, next_read_step
 from gateway.metadata.records import BlobRef
 from gateway.objects.read_budget import ReadBudget
 from gateway.objects.reader import STEP_SIZE_BYTES, BlobReader, ReadContext
-from gateway.s3.message import OfferedGroup
+from gateway.s3.message import DeclinableBuffers
 from placement.buffer import Buffer, split_buffers
 
 SMALL_BLOB_SIZE_BYTES_MAX = 64 << 10
@@ -38,7 +38,7 @@ class BlobRange(NamedTuple):
     cipher: RangeDecryptor | None = None
 
 
-async def stored_ranges(pieces: Iterable[tuple[BlobRef, int, int]]) -> AsyncIterator[BlobRange]:
+async def raw_blob_ranges(pieces: Iterable[tuple[BlobRef, int, int]]) -> AsyncIterator[BlobRange]:
     """Yield (blob, offset, length) pieces as ranges that are read without decryption."""
     for piece in pieces:
         yield BlobRange(*piece)
@@ -47,7 +47,7 @@ async def stored_ranges(pieces: Iterable[tuple[BlobRef, int, int]]) -> AsyncIter
 async def read_ranges(
     ranges: AsyncIterator[BlobRange], context: ReadContext, budget: ReadBudget
 ) -> AsyncIterator[Sequence[Buffer]]:
-    """Yield the data of the ranges in order, as groups that the consumer may take in part."""
+    """Yield the ranges' data in order, as buffer lists. The consumer may take part of a list."""
     async for wanted in ranges:
         if not wanted.length:
             continue
@@ -56,7 +56,7 @@ async def read_ranges(
             while read.offset < read.end:
                 if not read.buffers:
                     await read.fetch_step()
-                group = OfferedGroup(read.buffers)
+                group = DeclinableBuffers(read.buffers)
                 yield group
                 read.advance(group.declined_bytes)
         finally:
@@ -64,7 +64,7 @@ async def read_ranges(
 
 
 class _RangeRead:
-    """The position in one range, and the data after it that has already been fetched."""
+    """The state of reading one blob range: the current offset and the data fetched beyond it."""
 
     def __init__(self, wanted: BlobRange, context: ReadContext, budget: ReadBudget) -> None:
         self.offset = wanted.offset
@@ -81,7 +81,7 @@ class _RangeRead:
         """This changes only before reading ahead, so that the next step matches what was read."""
 
     async def fetch_step(self) -> None:
-        """Fetch, verify and decrypt the step at the current position. Raises `BlobDamaged`."""
+        """Fetch, verify and decrypt the next chunk of the range. Raises `BlobDamaged`."""
         budget, reader = self._budget, self._reader
         if not budget.is_under_high_load:
             self._step_size_bytes = self._uncrowded_step_bytes
@@ -108,9 +108,9 @@ class _RangeRead:
         budget.retain(self, len(step.indices) * shard_bytes + reader.read_ahead_bytes)
 
     def advance(self, declined_bytes: int) -> None:
-        """Move past the offered data, except for its last `declined_bytes`.
+        """Advance past the last chunk, except for the `declined_bytes` that were not consumed.
 
-        The steps adapt to what the consumer takes, so that little data is read in vain.
+        The chunk size adapts to what the consumer takes, so that little data is read in vain.
         """
         before, self.offset = self.offset, self._step_end - declined_bytes
         if not declined_bytes:
@@ -133,14 +133,14 @@ class _RangeRead:
         self._budget.open_reads -= self._is_large
 
     def _choose_low_load_step_bytes(self) -> int:
-        """Return the largest step that fits. Each step costs interpreter time and disk seeks."""
-        if not self._budget.has_room_for_double_steps:
+        """Return the largest read size within the memory budget, to save CPU time and seeks."""
+        if not self._budget.can_double_read_size:
             return STEP_SIZE_BYTES
         wanted_bytes = self._reader.geometry.k * SHARD_STEP_SIZE_BYTES
         return min(max(wanted_bytes, STEP_SIZE_BYTES), 2 * STEP_SIZE_BYTES)
 
     def _plan_step(self, offset: int, size_bytes: int) -> tuple[ReadStep, int]:
-        """Return the step that begins at a plaintext offset, and the offset at which it ends."""
+        """Plan the shard reads for a chunk at a plaintext offset. Also return the chunk's end."""
         geometry = self._reader.geometry
         if self._cipher is None:
             step = next_read_step(geometry, offset, self.end - offset, size_bytes)

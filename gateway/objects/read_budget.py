@@ -16,8 +16,8 @@ READS_WITH_READ_AHEAD_MAX = 12
 """The most concurrent reads that can each buffer a full batch of stripes and prefetch the next."""
 
 
-class RetainingRead(Protocol):
-    """A read that holds data which it can fetch again."""
+class EvictableRead(Protocol):
+    """A blob read whose buffered data can be evicted to free memory, and fetched again later."""
 
     def discard(self) -> None:
         """Free the data that the read holds."""
@@ -32,24 +32,24 @@ class ReadBudget:
         self.open_reads = 0
         """The number of reads in progress, apart from those of small blobs."""
         self.retained_bytes = 0
-        self._retained: OrderedDict[RetainingRead, int] = OrderedDict()
+        self._retained: OrderedDict[EvictableRead, int] = OrderedDict()
 
     @property
     def is_under_high_load(self) -> bool:
-        """Whether the open reads would exceed the budget with full steps and read-ahead."""
+        """Whether open reads would exceed the memory budget at full read size with read-ahead."""
         return self.open_reads > READS_WITH_READ_AHEAD_MAX
 
     @property
-    def has_room_for_double_steps(self) -> bool:
+    def can_double_read_size(self) -> bool:
         return 2 * self.open_reads < READS_WITH_READ_AHEAD_MAX
 
     @property
     def fair_share_bytes(self) -> int:
-        """How much each open read can retain without any data being discarded."""
+        """How many bytes each open read can buffer without causing any data to be evicted."""
         return RETAINED_BYTES_MAX // (self.open_reads + 1)
 
-    def retain(self, read: RetainingRead, size_bytes: int) -> None:
-        """Charge the data of a read until `release`, and discard older data to make room."""
+    def retain(self, read: EvictableRead, size_bytes: int) -> None:
+        """Count a read's buffers against the budget until `release`, evicting older data."""
         assert read not in self._retained
         self.retained_bytes += size_bytes
         while self._retained and self.retained_bytes > RETAINED_BYTES_MAX:
@@ -58,6 +58,6 @@ class ReadBudget:
             oldest.discard()
         self._retained[read] = size_bytes
 
-    def release(self, read: RetainingRead) -> None:
-        """Stop charging the data of a read, if any is charged."""
+    def release(self, read: EvictableRead) -> None:
+        """Stop counting a read's buffered data, if any, against the memory budget."""
         self.retained_bytes -= self._retained.pop(read, 0)

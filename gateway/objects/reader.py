@@ -88,12 +88,12 @@ class BlobReader:
 
     @property
     def read_ahead_bytes(self) -> int:
-        """The size of the data that has been requested for the next step."""
+        """The number of bytes being prefetched for the next batch of stripes."""
         step = self._next_step
         return 0 if step is None else len(self._read_ahead) * self.shard_bytes(step)
 
     def shard_bytes(self, step: ReadStep) -> int:
-        """Return how many bytes a step reads from each shard."""
+        """Return how many bytes must be read from each shard for a batch of stripes."""
         return _shard_range(self.geometry, step)[1]
 
     async def read(self, step: ReadStep, next_step: ReadStep | None) -> list[Buffer]:
@@ -109,7 +109,7 @@ class BlobReader:
             self.close()
         self._next_step = next_step
         self._failed.clear()
-        fetch = _StepFetch(self, step)
+        fetch = _StripeFetch(self, step)
         try:
             fragments = await fetch.run()
         finally:
@@ -125,7 +125,7 @@ class BlobReader:
         if not self._degraded and (self._failed or self._lacks_data_shards(step, fragments)):
             self._degraded = True
             self._context.counts.degraded_reads += 1
-        return decode_step(self.geometry, self._ref.m, step, fragments)
+        return decode_stripes(self.geometry, self._ref.m, step, fragments)
 
     def close(self) -> None:
         """Cancel the read-ahead requests that have not been used."""
@@ -133,7 +133,7 @@ class BlobReader:
             self._read_ahead.popitem()[1].cancel()
 
     def take_read_ahead(self, location: ShardSource) -> _Request | None:
-        """Return the request that reads the current step from a location, if there is one.
+        """Return the prefetch request for the current stripes at a shard location, if any.
 
         A request that has failed is discarded, because the failure may be long over.
         """
@@ -153,7 +153,7 @@ class BlobReader:
                 shard = ShardId(self.blob, location.index)
                 reads = [GetShardRequest(location.drive, shard, offset, length)]
                 self._read_ahead[location] = asyncio.create_task(
-                    read_recording_load(node, reads, loads)
+                    read_and_track_load(node, reads, loads)
                 )
         # The tasks start in the next loop iteration, and their requests leave in the one after it.
         # The nodes then work while this process decodes and sends the current step.
@@ -215,7 +215,7 @@ class BlobReader:
         self._plan.add_search_results(locations, self._failed)
 
 
-class _StepFetch:
+class _StripeFetch:
     """Fetches the fragments of one batch of stripes, using spare shards where needed."""
 
     def __init__(self, reader: BlobReader, step: ReadStep) -> None:
@@ -299,7 +299,7 @@ class _StepFetch:
             locations = tuple(rest)
             reads = self._build_requests(locations)
         task = asyncio.ensure_future(
-            read_recording_load(client, reads, self._context.topology.loads)
+            read_and_track_load(client, reads, self._context.topology.loads)
         )
         self._pending[task] = locations
 
@@ -384,12 +384,12 @@ class _StepFetch:
 
 
 def _shard_range(geometry: StripeGeometry, step: ReadStep) -> tuple[int, int]:
-    """Return the offset and length of a step's fragments in each shard."""
+    """Return the offset and length that a batch of stripes occupies in each shard."""
     offset = geometry.shard_offset(step.first)
     return offset, geometry.shard_offset(step.last) - offset
 
 
-async def read_recording_load(
+async def read_and_track_load(
     node: NodeInterface, reads: Sequence[GetShardRequest], loads: DriveLoads
 ) -> Sequence[Buffer | ShardOutcome]:
     """Read shards from a node, and record the load and latency of each drive."""
@@ -433,7 +433,7 @@ def has_valid_checksums(
     return len(run) == position
 
 
-def decode_step(
+def decode_stripes(
     geometry: StripeGeometry, m: int, step: ReadStep, fragments: Mapping[int, memoryview]
 ) -> list[Buffer]:
     """Return a batch of stripes from verified shards, decoding only the missing data fragments."""

@@ -7,7 +7,7 @@ from gateway.domain.storage.read_plan import choose_copy_to_read, choose_shards_
 from gateway.metadata.records import BlobRef
 from gateway.objects.local_small_reads import READ_NOW_SIZE_BYTES_MAX
 from gateway.objects.read_latency import ReadLatency
-from gateway.objects.reader import local_shard_indices, read_recording_load
+from gateway.objects.reader import local_shard_indices, read_and_track_load
 from gateway.objects.topology import Topology
 from placement.buffer import Buffer
 from placement.cluster_map import MapDrive
@@ -110,6 +110,6 @@ class RemoteSmallReader:
     async def _request(
         self, node: NodeInterface, reads: Sequence[GetShardRequest], responses: _Responses
     ) -> None:
-        got = await read_recording_load(node, reads, self._topology.loads)
+        got = await read_and_track_load(node, reads, self._topology.loads)
         for read, data in zip(reads, got, strict=True):
             responses[read.shard.index] = data

@@ -20,7 +20,7 @@ from storage_node.interface import CHECKSUM_SIZE_BYTES, NodeInterface, PutShardR
 SEND_ATTEMPTS_MAX = 4
 """The maximum number of times that shards are sent to other drives after their drives failed."""
 MESSAGE_SIZE_BYTES_MAX = 120 << 10
-"""Writes share a message only up to this size, so that it does not count as a bulk transfer."""
+"""Size limit for batching small writes into one RPC, so that it is not a bulk transfer."""
 BATCHED_WRITE_SIZE_BYTES_MAX = MESSAGE_SIZE_BYTES_MAX // 8
 """Writes larger than this per node are not delayed for batching, as few would fit in a message."""
 
@@ -136,7 +136,7 @@ def _messages_by_node(
     }
 
 
-def _size_bytes(message: Message) -> int:
+def _message_bytes(message: Message) -> int:
     puts, payload = message
     return sum([len(put.envelope) for put in puts]) + sum(map(len, payload))
 
@@ -149,8 +149,8 @@ class _PendingBlobWrite(msgspec.Struct):
     future: asyncio.Future[dict[int, ShardOutcome]]
 
 
-class _SharedMessage:
-    """The shards of several writes for one node."""
+class _BatchedPut:
+    """One put request to a node, which batches the shards of several small writes."""
 
     def __init__(self) -> None:
         self.puts: list[PutShardRequest] = []
@@ -210,36 +210,36 @@ class ShardBatcher:
         """
         write = _PendingBlobWrite(len(messages), {}, asyncio.get_running_loop().create_future())
         self._waiting.append((write, messages))
-        if max(map(_size_bytes, messages.values())) > BATCHED_WRITE_SIZE_BYTES_MAX:
+        if max(map(_message_bytes, messages.values())) > BATCHED_WRITE_SIZE_BYTES_MAX:
             self._send_soon()
         else:
             self._delay.schedule(len(self._waiting))
         return write.future
 
     def _send_soon(self) -> None:
-        """Send after this loop iteration, so that more writes can join."""
+        """Send the queued shards after this event loop iteration, so that more writes can join."""
         if not self._is_scheduled:
             self._is_scheduled = True
-            asyncio.get_running_loop().call_soon(self._send_waiting)
+            asyncio.get_running_loop().call_soon(self._send_queued_shards)
 
-    def _send_waiting(self) -> None:
+    def _send_queued_shards(self) -> None:
         waiting, self._waiting, self._is_scheduled = self._waiting, [], False
         self._delay.record_sent(len(waiting))
-        newest: dict[str, _SharedMessage] = {}
+        newest: dict[str, _BatchedPut] = {}
         for write, messages in waiting:
             if write.future.cancelled():
                 continue
             for name, message in messages.items():
-                shared, size = newest.get(name), _size_bytes(message)
+                shared, size = newest.get(name), _message_bytes(message)
                 if shared is None or shared.size_bytes + size > MESSAGE_SIZE_BYTES_MAX:
-                    shared = newest[name] = _SharedMessage()
+                    shared = newest[name] = _BatchedPut()
                     # The task starts only after this method has filled the message.
                     task = asyncio.create_task(self._send(name, shared))
                     self._tasks.add(task)
                     task.add_done_callback(self._tasks.discard)
                 shared.add(write, message, size)
 
-    async def _send(self, name: str, message: _SharedMessage) -> None:
+    async def _send(self, name: str, message: _BatchedPut) -> None:
         outcomes: Sequence[ShardOutcome] = [ShardOutcome.DRIVE_FAILED] * len(message.puts)
         try:
             if (node := self._nodes.get(name)) is not None:

@@ -31,7 +31,7 @@ class StagedBytes(msgspec.Struct, eq=False):
     failed_slots: tuple[Slot, ...] = ()
     """The planned drives that failed. They are marked for repair even if others took the shards."""
     window: Compare | None = None
-    """The condition that limits how late the blob may be committed, taken when storing began."""
+    """The transaction condition that enforces the commit's deadline, set when storing begins."""
 
 
 class StagedFiles(msgspec.Struct, eq=False):
@@ -48,7 +48,7 @@ class StagedFiles(msgspec.Struct, eq=False):
     stored: dict[int, MapDrive] = msgspec.field(default_factory=dict)
     """The drive on which each shard was committed."""
     window: Compare | None = None
-    """The condition that limits how late the blob may be committed, taken when storing began."""
+    """The transaction condition that enforces the commit's deadline, set when storing begins."""
 
 
 StagedBlob = StagedBytes | StagedFiles

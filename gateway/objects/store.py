@@ -35,7 +35,7 @@ from gateway.objects.hot_blobs import HotBlobCache
 from gateway.objects.large_blobs import WriterThreads
 from gateway.objects.local_small_reads import LocalSmallReader
 from gateway.objects.put_and_commit import ShardsAndCommitSender
-from gateway.objects.range_reads import BlobRange, read_ranges, stored_ranges
+from gateway.objects.range_reads import BlobRange, raw_blob_ranges, read_ranges
 from gateway.objects.read_budget import ReadBudget
 from gateway.objects.read_latency import ReadLatency
 from gateway.objects.reader import BlobStream, ReadContext
@@ -80,7 +80,7 @@ hang on a stuck drive.
 _BLOB_ID_SIZE_BYTES = 16
 _IDS_PER_BATCH = 32
 BLOB_ID_ATTEMPTS_MAX = 16
-"""How many ids are tried for a new blob in search of a partition without slow drives."""
+"""How many random ids are tried for a new blob, to find one whose placement avoids slow drives."""
 
 
 class ObjectStore:
@@ -109,7 +109,7 @@ class ObjectStore:
         marks_damage: bool = True,
         cpu_pressure: CpuPressure = no_cpu_pressure,
     ) -> None:
-        """Create the store. Clear `marks_damage` only if its blobs never need repair."""
+        """Create the store. Pass `marks_damage=False` only if its blobs never need repair."""
         self._marks_damage = marks_damage
         self._nodes = nodes
         self._topology = topology
@@ -322,18 +322,18 @@ class ObjectStore:
 
     async def read_bytes(self, ref: BlobRef) -> bytes:
         """Read and verify an entire small blob. Raises `BlobDamaged`."""
-        found = self.read_now(ref)
+        found = self.try_read_sync(ref)
         if found is None:
             found = await self._remote_reads.read(ref)
         if found is not None:
             return found
         parts: list[Buffer] = []
-        whole = stored_ranges([(ref, 0, ref.size_bytes)])
+        whole = raw_blob_ranges([(ref, 0, ref.size_bytes)])
         async for group in read_ranges(whole, self._read_context, self.read_budget):
             parts += group
         return b"".join(parts)
 
-    def read_now(self, ref: BlobRef) -> bytes | None:
+    def try_read_sync(self, ref: BlobRef) -> bytes | None:
         """Read a single-stripe blob synchronously. On None, use `read` or `read_bytes`."""
         return self._local_reads.read(ref)
 
@@ -359,12 +359,12 @@ class ObjectStore:
         Raises `BlobDamaged`, after which the caller should read the record once more.
         """
         total = sum(length for _, _, length in pieces)
-        return await self.read_lazily(lambda: stored_ranges(pieces), total)
+        return await self.read_lazily(lambda: raw_blob_ranges(pieces), total)
 
     async def read_lazily(
         self, list_ranges: Callable[[], AsyncIterator[BlobRange]], size_bytes: int
     ) -> ResponseStream:
-        """Stream ranges of `size_bytes` in total like `read`, but look up each when it is due."""
+        """Stream blob ranges totaling `size_bytes`, taking them from `list_ranges` on demand."""
         if size_bytes == 0:
             return BlobStream.of(b"")
         groups = read_ranges(list_ranges(), self._read_context, self.read_budget)
@@ -438,7 +438,7 @@ class ObjectStore:
     def _build_envelope_encoder(
         self, blob: StagedBlob, owner_key: bytes, record: bytes
     ) -> Callable[[int], bytes]:
-        """Return a function that gives the encoded envelope for each shard index."""
+        """Return a function that encodes the metadata stored with the shard of a given index."""
         ref = blob.ref
         envelope = ShardEnvelope(
             blob.group,
@@ -510,7 +510,7 @@ class ObjectStore:
 
 
 def _blob_group_for_restaging(blob: StagedBlob) -> GroupId | None:
-    """Return the blob group to keep when a blob is staged again, or None if it is its own."""
+    """Return the group id that a rewritten blob must keep, or None if it is just the blob's id."""
     return None if blob.group == blob.ref.blob else blob.group
 
 

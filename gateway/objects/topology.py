@@ -60,7 +60,7 @@ from storage_node.interface import (
     NodeInterface,
     ShardOutcome,
 )
-from storage_node.rpc.node_watches import NodeWatches
+from storage_node.rpc.node_watches import NodeHealthWatches
 
 _log = logging.getLogger("ostraka.topology")
 
@@ -86,7 +86,7 @@ _WRITABLE_DRIVE_CONDITIONS = (DriveCondition.UP, DriveCondition.RECOVERING)
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class _PlanCache:
-    """Each partition's write plan for one scheme, and the widest form of the scheme that fits."""
+    """Cached write plans by partition. `fitting` is `target`, narrowed to the writable drives."""
 
     target: Scheme
     fitting: Scheme
@@ -138,7 +138,7 @@ class Topology:
         self.loads = DriveLoads()
         """The estimated load of each drive, from reads and from the nodes' reports."""
         self.writable: frozenset[Slot] = frozenset()
-        """The slots of the drives that currently accept writes."""
+        """The drives that currently accept writes, by their slot number in the cluster map."""
         self.recovering: frozenset[DriveId] = frozenset()
         """The online drives that are still rebuilding their index of shards."""
         self.lost: frozenset[DriveId] = frozenset()
@@ -148,12 +148,12 @@ class Topology:
         self._writable_count = 0
         """The number of writable drives that the newest map places shards on."""
         self.unhealthy: frozenset[Slot] = frozenset()
-        """The slots of the drives that reads should avoid: failed, unreadable or slow ones."""
+        """The failed, unreadable or slow drives that reads should avoid, by number in the map."""
         self._plans: dict[tuple[bool, Scheme | None], _PlanCache] = {}
         """Write plans by whether the blob is stored as copies, and by the requested scheme."""
         self._steady_since = math.inf
         self._polled_at = -math.inf
-        self._node_watches = NodeWatches(nodes, clock)
+        self._node_watches = NodeHealthWatches(nodes, clock)
         self._marks: set[bytes] = set()
         self._tasks: list[asyncio.Task[object]] = []
 
@@ -201,7 +201,7 @@ class Topology:
         return self._window_compare
 
     def is_open(self, window: Compare) -> bool:
-        """Return whether a write window was still open when the map was last read."""
+        """Return whether the commit deadline `window` had not passed when the map was last read."""
         return is_open(window, self._windows)
 
     @property
@@ -213,7 +213,7 @@ class Topology:
         return drive in self._failed_at or self._conditions.get(drive) not in READABLE
 
     def is_steady_since(self, moment: float) -> bool:
-        """Return whether the map and all its drives have been in order since a monotonic time.
+        """Return whether the cluster has been unchanged and healthy since a monotonic time.
 
         That means no change of the map or the membership, no shards to move, and no drive in use
         that is offline, full, slow or recovering.
@@ -223,10 +223,10 @@ class Topology:
     def is_steady_without_repairs_since(self, moment: float) -> bool:
         """Return whether the cluster has been stable, with no shard to repair, since `moment`."""
         names = self._nodes if self._view is None else self._view.nodes
-        return self.is_steady_since(moment) and self._node_watches.are_quiet_since(names, moment)
+        return self.is_steady_since(moment) and self._node_watches.are_healthy_since(names, moment)
 
     def is_slow(self, drive: DriveId) -> bool:
-        """Return whether writes avoid a drive, so that its shards may be on spares."""
+        """Return whether writes avoid a drive as slow, so its shards may be on other drives."""
         return drive in self._drives and self._drives[drive].slot in self.slow_slots
 
     def partition(self, blob: BlobId) -> Partition:
@@ -299,7 +299,7 @@ class Topology:
         self._record_drive_failure_timestamps(self._failed_at, drives)
 
     def record_connected(self, node: str) -> None:
-        """Poll a newly connected node at once, because status reports assume that it is in use."""
+        """Poll a newly connected node at once, so that its drives are used without delay."""
         if self._tasks:  # otherwise the topology has not started, or is closed
             self._tasks = [task for task in self._tasks if not task.done()]
             self._tasks.append(asyncio.create_task(self.poll([node])))
@@ -326,9 +326,9 @@ class Topology:
     # Damage marks
 
     async def ensure_damage_marks(self, partition: Partition, slots: Sequence[Slot]) -> list[bytes]:
-        """Mark these drives of a partition for repair, and return the keys of the marks.
+        """Store repair requests for these drives of a partition, and return their metadata keys.
 
-        Marks that this process wrote earlier are assumed to exist. Raises `MetastoreUnavailable`.
+        Those this process already wrote are assumed to exist. Raises `MetastoreUnavailable`.
         """
         marks = [keys.damage_mark_key(partition, slot) for slot in slots]
         for mark in marks:
@@ -340,9 +340,9 @@ class Topology:
         return marks
 
     async def _write_damage_mark(self, mark: bytes) -> None:
-        """Write a mark, again if the response is lost, because writing it twice does no harm.
+        """Store a repair request. The write is idempotent, so retry it if the response is lost.
 
-        Marks are needed when a machine stops, which is also when etcd may change its leader.
+        Repairs are needed when a machine stops, which is also when etcd may change its leader.
         """
         txn = Txn((absent(mark),), (Put(mark, keys.DAMAGE_MARK_VALUE),))
         for _ in range(DAMAGE_MARK_RETRIES):
@@ -352,7 +352,7 @@ class Topology:
         await self._metastore.txn(txn)
 
     def evict_cached_damage_marks(self, marks: Sequence[bytes]) -> None:
-        """Drop damage marks from the cache, so that `ensure_damage_marks` writes them again."""
+        """Forget these cached repair requests, so that `ensure_damage_marks` writes them again."""
         self._marks.difference_update(marks)
 
     async def refresh(self) -> None:
@@ -374,7 +374,7 @@ class Topology:
         return [report for reports in responses for report in reports]
 
     async def poll_due_nodes(self) -> None:
-        """Fetch the state of the drives of those nodes that are due in this round."""
+        """Fetch the drive states from the nodes that are scheduled to be polled now."""
         if self._can_skip_poll():
             for node in self._nodes.values():
                 node.close_deleted_files()
@@ -408,7 +408,7 @@ class Topology:
         )
 
     def _contradicts_membership(self, drive: MapDrive) -> bool:
-        """Return whether a drive's node has lost its lease or published another condition."""
+        """Return whether a drive's node lost its lease, or published a state other than we saw."""
         if self._view is None:
             return False
         record = self._view.drives.get(drive.drive_id)
@@ -487,7 +487,7 @@ class Topology:
             self._read_revision = found_current.revision
             self.map_revision = current.mod_revision
             self._map_compare = key_unchanged_condition(keys.MAP_CURRENT, current.mod_revision)
-            self._windows = frozenset(keys.window_number(kv.key) for kv in found_windows.kvs)
+            self._windows = frozenset(keys.write_window_number(kv.key) for kv in found_windows.kvs)
             self._window_compare = window_compare(self._windows)
             return found_current.revision
         raise MetastoreUnavailable("the cluster map changes faster than it can be read")

@@ -62,7 +62,7 @@ class BucketSetting:
         self._document_limit_bytes = document_limit_bytes
 
     def operation(self, method: str, name: str, permission: str, handle: Handler) -> Operation:
-        """Return an operation on the subresource. Only a PUT has a document."""
+        """Build an S3 operation on this bucket setting. Only a PUT reads a request body."""
         return Operation(
             name=name,
             match=RouteMatch(method, ResourceKind.BUCKET, self._query),
@@ -79,7 +79,7 @@ class BucketSetting:
         *,
         status: int = 200,
     ) -> Operation:
-        """Return the operation that calls `store` and sends an empty response."""
+        """Build the setting's PUT operation, which calls `store` and sends an empty response."""
 
         async def handle(context: Context, request: S3Request) -> S3Response:
             await store(context, request)
@@ -90,7 +90,7 @@ class BucketSetting:
     def get(
         self, name: str, permission: str, render: Callable[[BucketEntry], S3Response]
     ) -> Operation:
-        """Return the operation that reads the bucket. `render` may raise if the setting is unset."""
+        """Build the setting's GET operation. `render` may raise if the setting is unset."""
 
         async def handle(context: Context, request: S3Request) -> S3Response:
             return render(await find_bucket(context, request))
@@ -98,7 +98,7 @@ class BucketSetting:
         return self.operation("GET", name, permission, handle)
 
     def delete(self, name: str, permission: str, **unset: Any) -> Operation:
-        """Return the operation that gives fields of the bucket's record their `unset` values."""
+        """Build the setting's DELETE operation, which resets the bucket's fields to `unset`."""
 
         async def handle(context: Context, request: S3Request) -> S3Response:
             await set_bucket_fields(context, request, **unset)

@@ -19,11 +19,11 @@ from placement.buffer import Buffer
 KEEPALIVE_SECONDS: Final = 1.0
 """How long to wait before sending the response headers, and between runs of spaces."""
 _PADDING: Final = b" " * 64
-"""Keep-alive whitespace. It is long because curl rounds its transfer rate down."""
+"""Keep-alive whitespace, long enough that curl does not round the transfer rate down to zero."""
 
 In = TypeVar("In")
 Headers = list[tuple[str, str]]
-AnnounceHeaders = Callable[[Headers], None]
+EarlyHeadersCallback = Callable[[Headers], None]
 """A callback through which a handler provides its response headers before it starts slow work.
 
 The headers common to all XML responses are added separately.
@@ -32,7 +32,7 @@ The headers common to all XML responses are added separately.
 
 def with_keepalive(
     decode: Callable[[S3Request], In],
-    handle: Callable[[Context, In, AnnounceHeaders], Coroutine[Any, Any, S3Response]],
+    handle: Callable[[Context, In, EarlyHeadersCallback], Coroutine[Any, Any, S3Response]],
 ) -> Handler:
     """Return a handler that starts its response early if `handle` is slow.
 

@@ -11,7 +11,7 @@ import xxhash
 from awscrt import checksums as crt
 from isal import isal_zlib
 
-from gateway.s3.chunked import PendingChunks
+from gateway.s3.chunked import UnverifiedChunks
 from gateway.s3.errors import ErrorCode, S3Error
 
 try:
@@ -150,9 +150,9 @@ class Digests:
         *,
         md5: bool = True,
         payload_sha256: bool = False,
-        chunks: PendingChunks | None = None,
+        chunks: UnverifiedChunks | None = None,
     ) -> None:
-        """Start the digests. With `chunks`, `update_md5` also verifies their signatures.
+        """Start the digests. `update_md5` also verifies the aws-chunked signatures in `chunks`.
 
         `chunks` requires `md5` and `HAS_NATIVE_SHA256`.
         """

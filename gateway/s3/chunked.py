@@ -72,7 +72,7 @@ class _ChunkVerifier:
         )
 
 
-class PendingChunks:
+class UnverifiedChunks:
     """A queue of decoded chunks whose signatures are verified later, when the data is hashed.
 
     The decoder adds a chunk before it returns any of the chunk's data. One other thread may call
@@ -140,7 +140,7 @@ class AwsChunkedDecoder:
         self._trailer = trailer
         self._verifier = _ChunkVerifier(verified)
         self._hashes_chunks = self._signed
-        self._pending: PendingChunks | None = None
+        self._pending: UnverifiedChunks | None = None
         self._previous = verified.seed_signature
         self._decoded_size_bytes = self._undeclared_bytes = decoded_size_bytes
         self._handle_line: Callable[[AwsChunkedDecoder, bytes], None] = (
@@ -155,7 +155,7 @@ class AwsChunkedDecoder:
         self._trailer_signature: str | None = None
         self._trailer_lines = 0
 
-    def defer_verification(self) -> PendingChunks | None:
+    def defer_verification(self) -> UnverifiedChunks | None:
         """Leave it to the caller to hash and verify the data chunks.
 
         Return None, and change nothing, if the chunks are unsigned or decoding has begun.
@@ -163,7 +163,7 @@ class AwsChunkedDecoder:
         if not self._hashes_chunks or self._chunks or self.done:
             return None
         self._hashes_chunks = False
-        self._pending = PendingChunks(self._verifier)
+        self._pending = UnverifiedChunks(self._verifier)
         return self._pending
 
     def decode_whole(self, raw: bytes) -> bytes:

@@ -30,7 +30,7 @@ _S2_DATA_FRAMES: Final = (_S2_COMPRESSED_FRAME, 1)
 _S2_FRAMES: Final = (*_S2_DATA_FRAMES, 0x99, 0xFE, 0xFF)
 """The frame types. Those without data are the index, padding and the stream's signature."""
 _S2_REPEAT_BASES: Final = (4, 1 << 8, 1 << 16)
-"""The amounts to add to a repeat's length if it is stored in one, two or three bytes."""
+"""The base lengths of S2's repeat instruction, for a length field of one, two or three bytes."""
 _S2_BYTES_PER_TURN: Final = 8192
 
 
@@ -105,7 +105,7 @@ async def _limit_size(chunks: AsyncIterator[bytes], size_bytes_max: int) -> Asyn
         yield chunk
 
 
-def _damaged_error(name: str) -> S3Error:
+def _corrupt_data_error(name: str) -> S3Error:
     return invalid_request(f"The archive's {name} data is damaged or incomplete.")
 
 
@@ -118,9 +118,9 @@ async def _decompress_gzip(source: ChunkReader) -> AsyncIterator[bytes]:
             try:
                 chunk = member.decompress(data, STEP_BYTES)
             except zlib.error:
-                raise _damaged_error("gzip") from None
+                raise _corrupt_data_error("gzip") from None
             if not data and not chunk:
-                raise _damaged_error("gzip")
+                raise _corrupt_data_error("gzip")
             unread = member.unused_data if member.eof else member.unconsumed_tail
             await source.read_some(len(data) - len(unread))
             yield chunk
@@ -132,7 +132,7 @@ async def _decompress_s2(source: ChunkReader) -> AsyncIterator[bytes]:
         kind, size_bytes = head[0], int.from_bytes(head[1:], "little")
         frame = await source.read(min(size_bytes, _S2_BLOCK_BYTES_MAX + 64))
         if len(head) < 4 or len(frame) < size_bytes or kind not in _S2_FRAMES:
-            raise _damaged_error("S2")
+            raise _corrupt_data_error("S2")
         block = b""
         if kind in _S2_DATA_FRAMES:
             try:
@@ -140,11 +140,11 @@ async def _decompress_s2(source: ChunkReader) -> AsyncIterator[bytes]:
                     await _decode_s2_block(frame[4:]) if kind == _S2_COMPRESSED_FRAME else frame[4:]
                 )
             except IndexError:
-                raise _damaged_error("S2") from None
+                raise _corrupt_data_error("S2") from None
             crc = crc32c(block)
             masked = ((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF
             if frame[:4] != masked.to_bytes(4, "little"):
-                raise _damaged_error("S2")
+                raise _corrupt_data_error("S2")
         yield block
 
 
@@ -155,7 +155,7 @@ async def _decode_s2_block(data: bytes) -> bytes:
         size_bytes |= (data[at] & 0x7F) << 7 * at
         at += 1
     if size_bytes > _S2_BLOCK_BYTES_MAX:
-        raise _damaged_error("S2")
+        raise _corrupt_data_error("S2")
     block, offset, turn_end = bytearray(), 0, _S2_BYTES_PER_TURN
     while at < len(data):
         if at > turn_end:
@@ -183,11 +183,11 @@ async def _decode_s2_block(data: bytes) -> bytes:
             at += width
         start = len(block) - offset
         if not offset or start < 0 or len(block) + length > size_bytes:
-            raise _damaged_error("S2")
+            raise _corrupt_data_error("S2")
         if length <= offset:
             block += block[start : start + length]
         else:
             block += (block[start:] * (length // offset + 1))[:length]
     if at != len(data) or len(block) != size_bytes:
-        raise _damaged_error("S2")
+        raise _corrupt_data_error("S2")
     return bytes(block)

@@ -26,7 +26,7 @@ _LABEL_PATTERN: Final = re.compile(r"[a-z0-9]+(?:-[a-z0-9]+)*")
 _TIME_LABEL_PATTERN: Final = re.compile(r"([0-9]{8}t[0-9]{6})([0-9]{6})?z")
 _TIME_FORMAT: Final = "%Y%m%dt%H%M%S"
 _HASH_LENGTH: Final = 13
-"""The length of 64 bits in base 32."""
+"""The number of base32 characters in the 64-bit hash of a bucket's name."""
 _SHORTENED_NAME_PATTERN: Final = re.compile(
     rf"([a-z0-9][a-z0-9.-]{{2,}})([a-z2-7]{{{_HASH_LENGTH}}})-"
 )
@@ -35,7 +35,7 @@ _MICROSECOND: Final = timedelta(microseconds=1)
 
 
 class HistoryBucketName(NamedTuple):
-    """A parsed name. If `name_hash` is set, `bucket` is only the start of the bucket's name."""
+    """A parsed point-in-time bucket alias. If `name_hash` is set, `bucket` is a truncated name."""
 
     bucket: str
     label: str
@@ -55,14 +55,14 @@ def _is_label(text: str) -> bool:
 
 
 def time_label(microseconds: int) -> str:
-    """Return the label for a time since the epoch, such as 20261226t164500z."""
+    """Format a Unix time for use in a point-in-time bucket alias, such as 20261226t164500z."""
     moment = _EPOCH + microseconds * _MICROSECOND
     fraction = f"{moment.microsecond:06}" if moment.microsecond else ""
     return f"{moment.strftime(_TIME_FORMAT)}{fraction}z"
 
 
 def parse_time_label(label: str) -> int | None:
-    """Return a label's time in microseconds since the epoch, or None if it is not a valid time."""
+    """Parse a time such as 20261226t164500z into Unix microseconds. Return None if invalid."""
     match = _TIME_LABEL_PATTERN.fullmatch(label)
     if match is None:
         return None
@@ -74,12 +74,12 @@ def parse_time_label(label: str) -> int | None:
 
 
 def _hash_bucket_name(bucket: str) -> str:
-    """Return the hash that stands for a bucket's name in the short form."""
+    """Return the hash that identifies a bucket in an alias that has no room for its full name."""
     return b32encode(hashlib.sha256(bucket.encode()).digest())[:_HASH_LENGTH].decode().lower()
 
 
 def history_bucket_name(bucket: str, label: str) -> str:
-    """Return the name of the history bucket for a label, shortened if it is too long."""
+    """Return the alias for reading a bucket at snapshot or time `label`, shortened if needed."""
     ending = f"{_SEPARATOR}{label}{HISTORY_SUFFIX}"
     room = _NAME_LENGTH_MAX - len(ending)
     if len(bucket) <= room:
@@ -88,7 +88,7 @@ def history_bucket_name(bucket: str, label: str) -> str:
 
 
 def parse_history_bucket_name(name: str) -> HistoryBucketName | None:
-    """Parse the name of a history bucket in either form. Return None for any other name."""
+    """Parse a full or shortened BUCKET--LABEL-s3alias name. Return None for any other name."""
     if not name.endswith(HISTORY_SUFFIX):
         return None
     bucket, _, label = name.removesuffix(HISTORY_SUFFIX).rpartition(_SEPARATOR)

@@ -38,14 +38,14 @@ class DecodedBody(Protocol):
 ENDLESS: Final = -1
 """The `size_bytes` of a stream that continues until its connection closes."""
 UNSIZED: Final = -2
-"""The `size_bytes` of a finite stream of unknown length. Such a stream yields no empty groups."""
+"""The `size_bytes` of a finite stream of unknown length, which yields no empty buffer lists."""
 
 
 class DataUnreadable(Exception):
     """Stored data cannot be read because of damage or offline drives. This is not a bug."""
 
 
-class OfferedGroup(list[Buffer]):
+class DeclinableBuffers(list[Buffer]):
     """A group of response buffers. The consumer may send only its start and decline the rest."""
 
     declined_bytes = 0
@@ -111,7 +111,7 @@ class Principal(msgspec.Struct, frozen=True):
 
     `is_root` is true only for the root of the store's first account. `user` is empty for an account
     root and for an assumed role (see `session.role_arn`). `fast_path_account` is the account ID if
-    the caller is an account root that may take the owner fast path. It is `NO_FAST_PATH` if
+    the caller is an account root that may skip checks on its buckets. It is `NO_FAST_PATH` if
     `authorizer` or the parsed identity `policies` must be consulted. `tags` are the user's or
     role's tags.
     """

@@ -16,7 +16,7 @@ from gateway.s3.checksums import (
     parse_checksum_header,
     trailer_algorithm,
 )
-from gateway.s3.chunked import AwsChunkedDecoder, PendingChunks, incomplete_body_error
+from gateway.s3.chunked import AwsChunkedDecoder, UnverifiedChunks, incomplete_body_error
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.headers import parse_digits
 from gateway.s3.signature import (
@@ -112,7 +112,7 @@ class Payload:
         self._raw = raw
         self._left_bytes = size_bytes
         self._decoder = decoder
-        self._chunks: PendingChunks | None = None
+        self._chunks: UnverifiedChunks | None = None
         self._content_sha256 = content_sha256
         self._content_md5 = content_md5
         self._checksum = checksum

@@ -255,7 +255,7 @@ def parse_query(request: S3Request, region: str | None) -> UnverifiedSigV4Signat
     """
     query = request.query
     if query["X-Amz-Algorithm"] != ALGORITHM:
-        raise _query_error(
+        raise _presigned_url_error(
             'X-Amz-Algorithm only supports "AWS4-HMAC-SHA256 and AWS4-ECDSA-P256-SHA256"'
         )
     try:
@@ -265,7 +265,7 @@ def parse_query(request: S3Request, region: str | None) -> UnverifiedSigV4Signat
         signed_headers = query["X-Amz-SignedHeaders"]
         expires = query["X-Amz-Expires"]
     except KeyError:
-        raise _query_error(
+        raise _presigned_url_error(
             "Query-string authentication version 4 requires the X-Amz-Algorithm, "
             "X-Amz-Credential, X-Amz-Signature, X-Amz-Date, X-Amz-SignedHeaders, and "
             "X-Amz-Expires parameters."
@@ -276,9 +276,11 @@ def parse_query(request: S3Request, region: str | None) -> UnverifiedSigV4Signat
     names = _parse_signed_header_names(signed_headers)
     signed_at = parse_sigv4_timestamp(timestamp)
     if signed_at is None:
-        raise _query_error("X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"")
+        raise _presigned_url_error(
+            "X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\""
+        )
     if timestamp[:8] != scope[:8]:
-        raise _query_error(
+        raise _presigned_url_error(
             f'Invalid credential date "{scope[:8]}". This date is not the same as X-Amz-Date: '
             f'"{timestamp[:8]}".'
         )
@@ -577,14 +579,14 @@ def format_sigv4_timestamp(seconds: int) -> str:
 
 def _parse_expires(text: str) -> int:
     if not text.isascii() or not text.isdigit():
-        raise _query_error(
+        raise _presigned_url_error(
             "X-Amz-Expires must be non-negative"
             if text.startswith("-")
             else "X-Amz-Expires should be a number"
         )
     seconds = int(text[:12])
     if seconds > MAX_EXPIRES_SECONDS:
-        raise _query_error(
+        raise _presigned_url_error(
             "X-Amz-Expires must be less than a week (in seconds); that is, the given "
             "X-Amz-Expires must be less than 604800 seconds"
         )
@@ -625,5 +627,5 @@ def _malformed_header(message: str) -> S3Error:
     return S3Error(ErrorCode.AUTHORIZATION_HEADER_MALFORMED, message)
 
 
-def _query_error(message: str) -> S3Error:
+def _presigned_url_error(message: str) -> S3Error:
     return S3Error(ErrorCode.AUTHORIZATION_QUERY_PARAMETERS_ERROR, message)

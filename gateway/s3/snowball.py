@@ -29,9 +29,9 @@ _ENTRY_HEADERS: Final = (
     *("x-amz-acl", "x-amz-grant-", "x-amz-object-lock-", "x-amz-server-side-encryption"),
     *("x-amz-storage-class", "x-amz-tagging", "x-amz-website-redirect-location"),
 )
-"""Prefixes of the headers that an entry may set. It cannot forge those that identify the caller."""
+"""Prefixes of the headers that a file in the archive may set. None identifies the caller."""
 _CONTROL_HEADERS: Final = ("content-md5", "if-", "x-amz-", "x-minio-", "x-ostraka-")
-"""Prefixes of the headers that affect an operation, and so must not be ignored in an entry."""
+"""Prefixes of headers that affect an upload, and so cannot be ignored in an archive entry."""
 _ENTRY_HEADERS_BYTES_MAX: Final = 16 << 10
 
 

@@ -49,7 +49,7 @@ _ACCEPTED_VALUES: Final[dict[str, frozenset[str]]] = {
         frozenset[str](),
     ),
 }
-"""Maps each restricted header to the values that every operation accepts."""
+"""Maps headers that may request unsupported features to the values that every operation accepts."""
 
 _OBJECT_LOCK_HEADERS: Final = frozenset(
     {
@@ -75,7 +75,7 @@ _SUPPORTED_BY_OPERATION: Final = {
     "PutBucketLifecycleConfiguration": frozenset({"x-amz-transition-default-minimum-object-size"}),
     "RenameObject": frozenset({"x-amz-rename-source"}),
 }
-"""Maps an operation to the restricted headers that it supports."""
+"""Maps an operation to the headers that it supports, among those that are rejected by default."""
 
 
 def reject_unsupported_headers(

@@ -19,24 +19,24 @@ from gateway.operation import Operation, ResourceKind, RouteMatch, get_principal
 from gateway.s3.errors import invalid_value
 from gateway.s3.message import S3Request, S3Response
 from gateway.sandbox.faults import FaultInjector, FaultRule
-from gateway.sandbox.resets import BucketResets
+from gateway.sandbox.resets import BucketResetter
 
 _BODY_SIZE_BYTES_MAX: Final = 16 << 10
 _Arguments = TypeVar("_Arguments")
 
 
 class _NoArguments(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of a control that takes no arguments."""
+    """The body of a sandbox control request that takes no arguments."""
 
 
 class _BucketArguments(msgspec.Struct, forbid_unknown_fields=True):
     bucket: str
 
 
-class _Controls:
-    """The handlers of the controls. Each returns the JSON value of its response."""
+class _ControlHandlers:
+    """Handles requests to inject faults and reset buckets. Each handler returns a JSON value."""
 
-    def __init__(self, injector: FaultInjector, resets: BucketResets) -> None:
+    def __init__(self, injector: FaultInjector, resets: BucketResetter) -> None:
         self._injector = injector
         self._resets = resets
         self._resetting = asyncio.Lock()
@@ -115,8 +115,8 @@ def build_sandbox_application(
     domains: Sequence[str],
     counts: RequestCounts,
 ) -> Application:
-    """Return a gateway that also serves the controls, behind the fault injector."""
+    """Return a gateway with fault injection, which also serves the sandbox's control requests."""
     injector = FaultInjector(operations, domains)
-    controls = _Controls(injector, BucketResets(context.metadata)).operations()
+    controls = _ControlHandlers(injector, BucketResetter(context.metadata)).operations()
     gateway = Gateway(context, (*operations, *controls), domains=domains, counts=counts)
     return partial(injector.handle, gateway)

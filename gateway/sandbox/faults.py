@@ -43,7 +43,7 @@ class FaultRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(slots=True)
 class Fault:
-    """An active rule, and the number of requests that it has affected."""
+    """An active fault injection rule, and the number of requests that it has affected."""
 
     rule: FaultRule
     fired: int = 0

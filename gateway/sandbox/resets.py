@@ -47,7 +47,7 @@ _USAGE_POLL_SECONDS: Final = 0.001
 _PREFIXES_WITH_BLOBS: Final = (keys.OBJECTS, keys.VERSIONS)
 
 
-class _Change(NamedTuple):
+class _RecordDiff(NamedTuple):
     """A record that differs from the snapshot. None means that there is no such record."""
 
     key: bytes
@@ -93,13 +93,13 @@ def _version_sizes(records: Mapping[bytes, bytes], family: bytes) -> list[int]:
     ]
 
 
-def _build_txn(changes: Sequence[_Change], now_ms: int) -> Txn:
-    """Build the transaction that applies changes by the rules of `blob_groups`."""
+def _build_txn(changes: Sequence[_RecordDiff], now_ms: int) -> Txn:
+    """Build the transaction that applies the changes and updates blob references and garbage."""
     writes = WriteSet()
     for key, current, wanted in changes:
         writes.delete(key)
         for old in _stored_versions(key, current.value if current else None):
-            garbage = blob_groups.garbage_write(key, old, now_ms)
+            garbage = blob_groups.queue_garbage_put(key, old, now_ms)
             writes.put(garbage.key, garbage.value)
             if old.group_owner:
                 writes.delete(keys.group_reference_key(old.group, key))
@@ -116,10 +116,10 @@ def _build_txn(changes: Sequence[_Change], now_ms: int) -> Txn:
         key_unchanged_condition(key, current.mod_revision if current else 0)
         for key, current, _ in changes
     )
-    return blob_groups.build_wide_txn(compares, writes.operations())
+    return blob_groups.build_nested_txn(compares, writes.operations())
 
 
-class BucketResets:
+class BucketResetter:
     """The snapshots of a sandbox, at most one per bucket. Calls must not overlap."""
 
     def __init__(self, metadata: Metadata) -> None:
@@ -220,7 +220,7 @@ class BucketResets:
     async def _publish_usage(
         self, name: str, bucket: BucketRecord, records: Mapping[bytes, bytes]
     ) -> None:
-        """Publish the bucket's usage from `records`, so that quotas need not wait for a count."""
+        """Compute and store the bucket's usage from `records`, so that quotas use it at once."""
         quotas, bucket_id = self._metadata.quotas, BucketId(bucket.bucket_id)
         if not quotas.active and keys.bucket_quota_key(bucket_id) not in records:
             return
@@ -248,23 +248,23 @@ class BucketResets:
                 await asyncio.sleep(_USAGE_POLL_SECONDS)
 
     async def _restore_records(self, bucket_id: BucketId, wanted: Mapping[bytes, bytes]) -> bool:
-        """Write the records that differ from `wanted`. Return False if another write interfered."""
+        """Make a bucket's metadata equal `wanted`. Return False if another write interfered."""
         missing = dict(wanted)
-        changes: list[_Change] = []
+        changes: list[_RecordDiff] = []
         for prefix in _bucket_key_prefixes(bucket_id):
             async for kv in iter_keys_with_prefix(
                 self._metadata.metastore, prefix, page_keys=_PAGE_KEYS
             ):
                 if (value := missing.pop(kv.key, None)) != kv.value:
-                    changes.append(_Change(kv.key, kv, value))
+                    changes.append(_RecordDiff(kv.key, kv, value))
                 if len(changes) == _PAGE_KEYS:
                     if not await self._apply(changes):
                         return False
                     changes.clear()
-        changes += (_Change(key, None, value) for key, value in missing.items())
+        changes += (_RecordDiff(key, None, value) for key, value in missing.items())
         return await self._apply(changes)
 
-    async def _apply(self, changes: Sequence[_Change]) -> bool:
+    async def _apply(self, changes: Sequence[_RecordDiff]) -> bool:
         for start in range(0, len(changes), _CHANGES_PER_TXN):
             some = changes[start : start + _CHANGES_PER_TXN]
             if not await self._commit(_build_txn(some, self._metadata.now_ms())):

@@ -130,7 +130,7 @@ async def bucket_sizes(
         name: BucketFlags(
             entry.record.versioning,
             is_public_bucket(entry),
-            entry.recorded_history.keep_seconds if entry.recorded_history else 0,
+            entry.history_settings.keep_seconds if entry.history_settings else 0,
         )
         for name, entry in entries.items()
         if names

@@ -16,8 +16,8 @@ from ops.text.units import size_text
 from placement.metastore.etcd.versions import RECOMMENDED_VERSIONS, worst_known_bug
 
 CLOCK_SKEW_WARNING_SECONDS: Final = 1.0
-"""The clock skew at which doctor warns. S3 tolerates 15 minutes, but leases and ages suffer much
-earlier.
+"""The clock skew at which doctor warns. S3 tolerates 15 minutes, but far less skew disturbs leases
+and age calculations.
 """
 FREE_SHARE_MIN: Final = 0.1
 DRIVE_FLUSH_SECONDS_MAX: Final = 0.1
@@ -75,7 +75,7 @@ class DoctorInputs(msgspec.Struct, frozen=True, kw_only=True):
 
     status: StatusResponse
     database: ObservedDatabase = ObservedDatabase()
-    clock_is_kept: bool = True
+    is_clock_synced: bool = True
     """Whether NTP or a similar service synchronizes the clock of the admin port's machine."""
     clocks: Mapping[str, float] = {}
     etcd_version: str = ""
@@ -128,7 +128,7 @@ def run_checks(inputs: DoctorInputs) -> list[Finding]:
     ]
 
 
-def give_advice(inputs: DoctorInputs) -> tuple[Finding, ...]:
+def list_suggestions(inputs: DoctorInputs) -> tuple[Finding, ...]:
     offer = Finding("settings", DEFAULT_HISTORY_SUGGESTION, "default-history.md")
     return (offer,) if inputs.is_default_keep_undecided else ()
 
@@ -151,7 +151,7 @@ _Findings = Iterator[tuple[str, str]]
 
 
 def _check_clocks(inputs: DoctorInputs) -> _Findings:
-    if not inputs.clock_is_kept:
+    if not inputs.is_clock_synced:
         yield (
             "this machine's clock is not synchronized: start chrony or systemd-timesyncd",
             "sizing.md",
@@ -219,7 +219,7 @@ def _check_space(inputs: DoctorInputs) -> _Findings:
                 "OstrakaCapacityLow",
             )
     for disk in inputs.disks:
-        if disk.free_share < FREE_SHARE_MIN and not _is_drive(disk, inputs):
+        if disk.free_share < FREE_SHARE_MIN and not _is_data_drive(disk, inputs):
             yield f"the disk of {disk.path} has {disk.free_share:.0%} free", "OstrakaMetadataFull"
 
 
@@ -256,7 +256,7 @@ def _check_certificates(inputs: DoctorInputs) -> _Findings:
 
 
 def _check_settings(inputs: DoctorInputs) -> _Findings:
-    drives = [disk for disk in inputs.disks if _is_drive(disk, inputs)]
+    drives = [disk for disk in inputs.disks if _is_data_drive(disk, inputs)]
     if len(drives) > 1 and len({disk.device for disk in drives}) < len(drives):
         yield ("several drives are on one disk, so they fail together", "health.md")
     for disk in inputs.disks:
@@ -291,5 +291,5 @@ def _free_space_fraction(drive: DriveStatus) -> float:
     return drive.free_bytes / drive.capacity_bytes if drive.capacity_bytes else 1.0
 
 
-def _is_drive(disk: FilesystemInfo, inputs: DoctorInputs) -> bool:
+def _is_data_drive(disk: FilesystemInfo, inputs: DoctorInputs) -> bool:
     return disk.path in {drive.path for drive in inputs.status.drives}

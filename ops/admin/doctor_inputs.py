@@ -45,7 +45,7 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
     return DoctorInputs(
         status=status_response(status),
         database=status.inputs.database,
-        clock_is_kept=is_clock_synchronized(),
+        is_clock_synced=is_clock_synchronized(),
         clocks=clocks,
         etcd_version=await backend.deployment.etcd_version(),
         drive_flush_seconds={
@@ -58,7 +58,7 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
         certificates=days_until_certificates_expire(settings, _now_seconds()),
         regions=await backend.deployment.regions() if responds else {},
         is_default_keep_undecided=metadata.quotas.settings.default_keep_seconds is None,
-        misspelled_policies=tuple(await _check_policies(metadata)) if responds else (),
+        misspelled_policies=tuple(await _find_misspelled_policies(metadata)) if responds else (),
         disks=tuple(_measure_filesystems(settings)),
         descriptors_max=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
         is_open_without_tls=bool(
@@ -70,7 +70,7 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
     )
 
 
-async def _check_policies(metadata: Metadata) -> list[str]:
+async def _find_misspelled_policies(metadata: Metadata) -> list[str]:
     """Describe the policies of all accounts that restrict an action which does not exist."""
     found = []
     try:

@@ -13,7 +13,7 @@ from placement.membership.records import read_machines
 _NAMES_SHOWN_MAX = 10
 
 
-async def require_support(clients: Clients, feature: Feature, title: str) -> None:
+async def require_feature(clients: Clients, feature: Feature, title: str) -> None:
     """Raise AdminError unless all of the store's processes are known to support a feature.
 
     `title` names the feature in the message. Gateways and keepers are registered nowhere, so only
@@ -42,13 +42,15 @@ def check_builds(
     builds: Mapping[str, str], expected: Collection[str], feature: Feature, title: str
 ) -> None:
     """Raise AdminError if a process's build lacks the feature, or an expected one is missing."""
-    if outdated := _join(name for name in builds if not supports_feature(builds[name], feature)):
+    if outdated := _join_names(
+        name for name in builds if not supports_feature(builds[name], feature)
+    ):
         message = (
             f"These processes run an earlier release, which does not support {title}: {outdated}."
             " Upgrade them first."
         )
         raise AdminError(409, "UpgradeIncomplete", message, "earlier_release", processes=outdated)
-    if offline := _join(name for name in expected if name not in builds):
+    if offline := _join_names(name for name in expected if name not in builds):
         message = (
             f"These are offline, so it is unknown whether they support {title}: {offline}."
             " Start them, or remove them from the cluster."
@@ -56,5 +58,5 @@ def check_builds(
         raise AdminError(409, "UpgradeIncomplete", message, "unknown_release", processes=offline)
 
 
-def _join(names: Iterable[str]) -> str:
+def _join_names(names: Iterable[str]) -> str:
     return names_text(sorted(names), _NAMES_SHOWN_MAX)

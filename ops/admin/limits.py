@@ -25,7 +25,7 @@ from gateway.metadata.records import RecordError, decode
 from gateway.metadata.settings.quotas import Quotas
 from gateway.metadata.store import Metadata
 from ops.keeper.bucket_history.account_limits import changes_max
-from ops.keeper.buckets.counts import BucketCount
+from ops.keeper.buckets.counts import UsageCounter
 from ops.keeper.gc.orphan_ledger import retention_hours
 from ops.keeper.job_status import RetainedAmount
 from ops.monitoring.metrics import BucketGauges
@@ -163,7 +163,7 @@ class QuotaService:
         return BucketPage(tuple(views), page.more)
 
     async def _read_history_sizes(self, bucket_ids: Sequence[bytes]) -> dict[bytes, RetainedAmount]:
-        """Return what the histories of these buckets hold, by bucket id."""
+        """Return how much data each bucket's history retains, by bucket id."""
         retained = {}
         heads = await get_all(self._metadata.metastore, [head_key(each) for each in bucket_ids])
         for bucket_id, found in zip(bucket_ids, heads, strict=True):
@@ -189,10 +189,10 @@ class QuotaService:
         return _to_bucket_view(entry, quota, held, sizes.get(entry.bucket_id))
 
     async def _count_usage(self, entry: BucketEntry) -> BucketUsage:
-        count = BucketCount(bytes(entry.bucket_id), entry.name, entry.record.owner, {})
+        count = UsageCounter(bytes(entry.bucket_id), entry.name, entry.record.owner, {})
         until = self._clock.monotonic() + USAGE_COUNT_TIMEOUT_SECONDS
         source = "counted"
-        while (request := count.begin()) is not None:
+        while (request := count.begin_page()) is not None:
             if self._clock.monotonic() > until:
                 source = "at least"
                 break

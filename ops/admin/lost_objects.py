@@ -140,7 +140,7 @@ class ScannedVersion:
 
 @dataclass(frozen=True, slots=True)
 class VersionBatch:
-    """Versions that are checked together, and the position that follows them."""
+    """Object versions that are checked for lost shards together, and where the scan resumes."""
 
     versions: Sequence[ScannedVersion]
     after: ScanPosition
@@ -216,7 +216,7 @@ class LostObjectFinder:
     async def _iter_records(
         self, bucket: BucketRecord, prefix: bytes, start: bytes
     ) -> AsyncIterator[list[KeyValue]]:
-        """Yield pages of a bucket's versions and then of its retained records, from `start`."""
+        """Yield pages of a bucket's object versions, then of those in its history, from `start`."""
         metastore, within = self._clients.metastore, bucket.bucket_id + prefix
         if not start.startswith(_HISTORY_POSITION_PREFIX):
             async for kvs in scan_versions(metastore, within, bucket.bucket_id + start):
@@ -272,7 +272,7 @@ def _position_after(version: ScannedVersion) -> ScanPosition:
 
 
 class _VersionLossChecker:
-    """Checks the versions of one page, using the drive reports from the start of that page."""
+    """Finds the unreadable object versions for one result page, using fixed drive reports."""
 
     def __init__(self, clients: Clients, reports: dict[DriveId, DriveReport]) -> None:
         self._clients = clients
@@ -343,7 +343,7 @@ class _VersionLossChecker:
         wanted = [BlobId(ref.blob) for ref in unique]
         nodes = self._clients.live_nodes
         names = [name for name in sorted(nodes) if name not in self._silent]
-        results = await asyncio.gather(*(_query_holders(nodes[name], wanted) for name in names))
+        results = await asyncio.gather(*(_locate_shards(nodes[name], wanted) for name in names))
         responses = {name: one for name, one in zip(names, results, strict=True) if one is not None}
         self._silent.update(set(names) - responses.keys())
         return {found.ref.blob: found for found in merge_locations(unique, responses)}
@@ -403,7 +403,7 @@ class _VersionLossChecker:
         )
 
 
-async def _query_holders(
+async def _locate_shards(
     node: NodeInterface, wanted: Sequence[BlobId]
 ) -> Sequence[Sequence[ShardHolder]] | None:
     """Ask a node which drives hold each blob's shards. Return None if it does not respond."""

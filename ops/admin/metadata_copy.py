@@ -20,7 +20,7 @@ PAGE_KEYS: Final = 256
 
 
 class SnapshotIndex(msgspec.Struct, frozen=True):
-    """The parts of the newest metadata snapshot, and the address of each machine of `up`."""
+    """The newest metadata snapshot's parts, and the address of each `ostraka up` machine."""
 
     cluster_id: str
     incarnation: int

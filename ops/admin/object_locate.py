@@ -196,14 +196,14 @@ class _BlobChecker:
             home = order[index] if index < len(order) else None
             there = [shard for shard in held if shard.index == index]
             if not there:
-                shards.append(self._missing_shard(index, home))
-            shards += [self._stored_shard(shard, home) for shard in there]
+                shards.append(self._describe_missing(index, home))
+            shards += [self._describe_stored(shard, home) for shard in there]
         whole = [shard for shard in shards if shard.health == "whole"]
         tolerance = min(len({s.index for s in whole}), len({s.drive for s in whole})) - ref.k
         scheme = f"{ref.k}+{ref.m}"
         return LocatedBlob(blob.hex(), scheme, ref.size_bytes, tolerance, tuple(shards))
 
-    def _stored_shard(self, shard: "_VerifiedShard", home: MapDrive | None) -> LocatedShard:
+    def _describe_stored(self, shard: "_VerifiedShard", home: MapDrive | None) -> LocatedShard:
         known = self._drives.get(shard.drive)
         return LocatedShard(
             index=shard.index,
@@ -216,7 +216,7 @@ class _BlobChecker:
             health="whole" if shard.is_whole else "damaged",
         )
 
-    def _missing_shard(self, index: int, home: MapDrive | None) -> LocatedShard:
+    def _describe_missing(self, index: int, home: MapDrive | None) -> LocatedShard:
         if home is None:
             return LocatedShard(index, "", "", "", "", "", False, "missing")
         return LocatedShard(

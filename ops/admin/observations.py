@@ -33,7 +33,7 @@ def summarize_etcd(
 ) -> ObservedEtcdState:
     """Summarize the members' statuses. `responds` says whether a linearizable read succeeded.
 
-    Ostraka's write limit applies only while etcd holds the records.
+    Ostraka's write limit applies only while etcd holds the object metadata.
     """
     if not any(status.reachable for status in statuses):
         return ObservedEtcdState(responds=responds)
@@ -79,7 +79,7 @@ def count_intended_voters(
 
 
 def key_file_path_if_lost(directory: str, cluster_key: bytes) -> str:
-    """Return the path of a store's key file if it does not hold this key, or else ""."""
+    """Return the key file's path if it no longer contains `cluster_key`, or else ""."""
     path = Path(directory, "cluster.key")
     try:
         is_intact = hmac.compare_digest(path.read_bytes(), cluster_key)
@@ -159,14 +159,14 @@ class NodeSurvey(msgspec.Struct):
     clock_offsets: dict[str, float] = {}
     versions: dict[str, str] = {}
     runs: dict[str, bytes] = {}
-    """The run id of each node's responding process, which may not have registered in etcd yet."""
+    """Each node's run id, which changes at each restart and may not be registered in etcd yet."""
     clients_without_database: set[str] = set()
     traffic: dict[str, NodeTraffic] = {}
     empty_directories: dict[str, EmptyPath] = {}
 
     @property
     def lacks_gateway(self) -> bool:
-        """Whether nodes responded, all of them list their clients, and none has a gateway."""
+        """Whether the responding nodes all confirm that no gateway is connected to them."""
         builds = {build for name, build in self.versions.items() if name.startswith("node ")}
         has_gateway = any(name.startswith("gateway ") for name in self.versions)
         return bool(builds) and EARLIER_RELEASE_BUILD_ID not in builds and not has_gateway

@@ -1,4 +1,4 @@
-"""Adds checksums to the records of a cluster that an earlier release created."""
+"""Adds checksums to the metadata records of a cluster that an earlier release created."""
 
 import asyncio
 from collections.abc import Callable
@@ -50,20 +50,22 @@ async def add_checksums(etcd: EtcdMetastore, report: Callable[[int], None]) -> i
     """
     etcd.writes_checksums = True
     # The cluster's record goes first: it is what a starting process takes the format from.
-    rewritten, _ = await _rewrite_page(etcd, Range(CLUSTER))
+    rewritten, _ = await _checksum_page(etcd, Range(CLUSTER))
     # A running process writes without checksums until it has read one, possibly behind the scan.
-    while (total := await _rewrite_all(etcd, rewritten, report)) > rewritten:
+    while (total := await _checksum_all_records(etcd, rewritten, report)) > rewritten:
         rewritten = total
     return rewritten
 
 
-async def _rewrite_all(etcd: EtcdMetastore, rewritten: int, report: Callable[[int], None]) -> int:
-    """Scan all records once, and return `rewritten` plus the number that lacked a checksum."""
+async def _checksum_all_records(
+    etcd: EtcdMetastore, rewritten: int, report: Callable[[int], None]
+) -> int:
+    """Add the missing checksums in one scan. Return `rewritten` plus the records rewritten."""
     last_key = b""
     while True:
         for _ in range(PAGES_PER_SPACE_CHECK):
             page = Range(last_key + b"\x00", EVERYTHING_AFTER, limit=PAGE_RECORDS)
-            count, next_key = await _rewrite_page(etcd, page)
+            count, next_key = await _checksum_page(etcd, page)
             rewritten += count
             if next_key is None:
                 return rewritten
@@ -77,7 +79,7 @@ async def _rewrite_all(etcd: EtcdMetastore, rewritten: int, report: Callable[[in
             )
 
 
-async def _rewrite_page(etcd: EtcdMetastore, page: Range) -> tuple[int, bytes | None]:
+async def _checksum_page(etcd: EtcdMetastore, page: Range) -> tuple[int, bytes | None]:
     records, last_key = await etcd.list_without_checksum(page)
     results = await asyncio.gather(
         *(

@@ -39,7 +39,7 @@ def shared_disk_warning(status: StatusResponse) -> str:
 
 
 def _drives_in_use(status: StatusResponse) -> list[DriveStatus]:
-    """Return the drives that are online and neither draining nor out."""
+    """Return the drives that are online and neither draining nor declared lost."""
     return [
         drive
         for drive in status.drives

@@ -52,15 +52,15 @@ class DriveStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RecordsStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Where a cluster's records are. A number is null if it is unknown or does not apply."""
+    """The type, size and state of a cluster's metadata store. Unavailable numbers are null."""
 
     store: Literal["etcd", "postgresql"]
     size_bytes: int | None = None
     estimated_count: int | None = None
     database: str = ""
-    """The URL of the keepers' database, without the password."""
+    """The URL of the PostgreSQL metadata database, without the password."""
     writer: str = ""
-    """The keeper whose metadata writer is active."""
+    """The keeper that currently commits all metadata writes to PostgreSQL."""
     standbys: int | None = None
     move_step: str = ""
     """The step of the move to PostgreSQL, or "" if none is under way."""
@@ -82,7 +82,7 @@ class StatusResponse(msgspec.Struct, frozen=True, kw_only=True):
     recovery_speed: str = ""
     """The name of the recovery speed, or "" if it is unknown."""
     records: RecordsStatus | None = None
-    """Null under `serve`, and if it is unknown where the records are."""
+    """The status of a cluster's metadata store. Null under `ostraka serve`, or if unknown."""
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> "StatusResponse":
@@ -120,11 +120,11 @@ def status_response(status: Status) -> StatusResponse:
         scheme=health.scheme,
         health=health,
         recovery_speed=status.recovery_speed.value if status.recovery_speed else "",
-        records=_records_status(status),
+        records=_metastore_status(status),
     )
 
 
-def _records_status(status: Status) -> RecordsStatus | None:
+def _metastore_status(status: Status) -> RecordsStatus | None:
     etcd, database = status.inputs.metadata, status.inputs.database
     if not isinstance(etcd, ObservedEtcdState) or not (etcd.responds or database.holds_records):
         return None

@@ -56,7 +56,7 @@ _REDUNDANCY_UNCERTAIN_CODES: Final = (
 
 
 def status_details(response: StatusResponse, now_seconds: float) -> Iterator[tuple[str, str]]:
-    """Yield a label and a description for each subject on which there is something to say."""
+    """Yield a (label, text) line for each status topic that has something to report."""
     jobs = response.jobs
     repair = jobs.repair or RepairStatus()
     yield "state", response.state
@@ -73,7 +73,7 @@ def status_details(response: StatusResponse, now_seconds: float) -> Iterator[tup
     if speed and (repair.partitions_left or speed != RecoverySpeed.NORMAL.value):
         yield "recovery speed", speed
     if response.records:
-        yield "records", records_text(response.records)
+        yield "records", metastore_text(response.records)
     if jobs.scrub:
         yield _JOB_LABELS["scrub"], scrub_text(jobs.scrub)
     if jobs.snapshot:
@@ -112,8 +112,8 @@ def status_details(response: StatusResponse, now_seconds: float) -> Iterator[tup
             yield _JOB_LABELS.get(name, name), text
 
 
-def records_text(records: RecordsStatus) -> str:
-    """Say where a cluster's records are and how large they are, in the current language."""
+def metastore_text(records: RecordsStatus) -> str:
+    """Say which database holds a cluster's metadata and how large it is, in the user's language."""
     store = "etcd" if records.store == "etcd" else records.database or "PostgreSQL"
     sentences = [translate("records.place", store=store)]
     if records.size_bytes is not None:
@@ -282,7 +282,7 @@ def drive_status_text(condition: str, map_state: str, *, is_empty: bool) -> str:
     return "drained" if map_state == "draining" and is_empty else use
 
 
-def space_cells(condition: str, free_bytes: int, capacity_bytes: int) -> tuple[str, str]:
+def drive_space_cells(condition: str, free_bytes: int, capacity_bytes: int) -> tuple[str, str]:
     """Return a drive's free space and size, which are unknown while it is offline."""
     if condition not in USABLE_CONDITIONS:
         return "", ""

@@ -1,10 +1,10 @@
-"""The schemes of storage classes and buckets, as the admin API shows them."""
+"""The erasure-coding schemes of storage classes and buckets, as the admin API shows them."""
 
 import msgspec
 
 
 class ClassSchemes(msgspec.Struct, frozen=True):
-    """The default scheme, and the scheme of each storage class that has one."""
+    """The default erasure-coding scheme, and the scheme of each storage class that has one."""
 
     default: str
     classes: dict[str, str]

@@ -1,4 +1,4 @@
-"""The admin API's report on the store's time."""
+"""The admin API's report on the clocks by which the store timestamps and expires data."""
 
 import msgspec
 
@@ -6,7 +6,7 @@ from ops.store.time.clock import StoreClock
 
 
 class ClockReport(msgspec.Struct, frozen=True):
-    """The wall clock, the store's time for new dates, and its confirmed time for expiry.
+    """The wall clock, the time used for new timestamps, and the cautious time used for expiry.
 
     All are microseconds since 1970. In a cluster, `clock_us` is the median of the machines' clocks.
     """

@@ -86,7 +86,7 @@ def canary_metadata(
 
 
 class _ProbedNodes(Mapping[str, NodeInterface]):
-    """The nodes as the canary uses them, so that an idle store recovers at full speed."""
+    """Node connections for test requests, which do not slow down background recovery."""
 
     def __init__(self, nodes: Mapping[str, NodeInterface]) -> None:
         self._nodes = nodes

@@ -185,7 +185,7 @@ class Canary:
             await self._clock.sleep(pause_until_tick(now, pause_seconds))
 
     def _copy_store_state(self) -> None:
-        """Copy the store's settings and garbage backlog, which also affect client requests."""
+        """Give the canary the store's settings and garbage backlog, so it behaves like a client."""
         real = self._clients.metadata
         self._context.metadata.quotas.settings = real.quotas.settings
         self._transactions.backlog = real.transactions.backlog.copy_from_published_count()

@@ -70,7 +70,7 @@ class ClusterOptions:
         )
 
     def settings_with(self, database: DatabaseOptions) -> ClusterSettings:
-        """Return the `settings` of a process that may have a database. Raises ConfigError."""
+        """Return the cluster settings, including any PostgreSQL address. Raises ConfigError."""
         return msgspec.structs.replace(self.settings(), database=database.address())
 
     def settings(self) -> ClusterSettings:

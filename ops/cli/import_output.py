@@ -60,7 +60,7 @@ class ImportOutput:
         self._is_prompting = False
 
     async def confirm_deletion(self, question: DeletionQuestion) -> bool:
-        """Ask on the terminal, while the transfers in progress continue."""
+        """Ask on the terminal whether the import may delete versions, while transfers continue."""
         self._display.clear()
         typer.echo(
             f"Up to {question.deleted:,} of the {question.total:,} versions in {question.bucket} are"
@@ -110,7 +110,7 @@ class ImportOutput:
             if space := report.space:
                 needed, free = size_text(space.needed_bytes), size_text(space.free_bytes)
                 print_message(f"Space needed, with parity: {needed}. Space free: {free}.")
-            print_message(self._conclusion())
+            print_message(self._conclusion_text())
 
     def _print_tables(self) -> None:
         outcomes = [
@@ -134,7 +134,7 @@ class ImportOutput:
         if rows_of_buckets:
             print_table(["Versions in", *labels], rows_of_buckets)
 
-    def _conclusion(self) -> str:
+    def _conclusion_text(self) -> str:
         report = self.report
         items, unverified = (
             count_text(report.missing, "item"),

@@ -140,7 +140,7 @@ def _start_machine_service(start: StartPlan, logs: LogOptions) -> None:
         finally:
             os.close(lock)
     else:
-        _update_known_machine(start)
+        _update_machine_settings(start)
     service.start_service(machine_directory, settings, text)
     print_status(
         f"started the service {service.NAME}. To follow its log, run: journalctl -fu {service.NAME}"
@@ -183,7 +183,7 @@ def _set_up_machine(start: StartPlan) -> MachineSettings:
 
     machine_directory, settings = start.directory, start.settings
     if start.known is not None:
-        _update_known_machine(start)
+        _update_machine_settings(start)
         if settings.former_addresses:
             prepare_address_change(machine_directory, settings)
         if start.options.alone or machine_directory.state().goes_on_alone:
@@ -217,17 +217,17 @@ def _set_up_machine(start: StartPlan) -> MachineSettings:
     return settings
 
 
-def _update_known_machine(start: StartPlan) -> None:
+def _update_machine_settings(start: StartPlan) -> None:
     """Store the new settings and etcd addresses of a machine that is already set up."""
     from ops.machine.moving import parse_peers
-    from ops.machine.set_up import refresh_members
+    from ops.machine.set_up import refresh_etcd_members
 
     if start.options.peer:
         start.directory.add_endpoints(parse_peers(start.settings, start.options.peer))
     if start.settings != start.known:
         start.directory.write_settings(start.settings)
     if start.options.join is not None:
-        refresh_members(
+        refresh_etcd_members(
             start.directory, start.settings, _read_token(start.options.join), print_status
         )
 

@@ -285,14 +285,14 @@ def run(argv: Sequence[str]) -> int:
     try:
         status = _parse_and_run(argv)
     finally:
-        if status != 0 and _is_sandbox_for_eval(argv):
+        if status != 0 and _is_sandbox_shell_command(argv):
             from ops.sandbox.command import print_failure_for_eval
 
             print_failure_for_eval()
     return status
 
 
-def _is_sandbox_for_eval(argv: Sequence[str]) -> bool:
+def _is_sandbox_shell_command(argv: Sequence[str]) -> bool:
     """Return whether the command is `sandbox --shell`, even if its options cannot be parsed."""
     words = {word.partition("=")[0] for word in takewhile(lambda word: word != "--", argv)}
     return {"sandbox", "--shell"} <= words

@@ -1,4 +1,4 @@
-"""The options that name a PostgreSQL database for a cluster's records."""
+"""The options that name a PostgreSQL database for a cluster's metadata."""
 
 import importlib.util
 import os
@@ -135,7 +135,7 @@ def database_address(url: str, password: str, ca_file: str) -> DatabaseAddress:
 
 
 def _with_host_name_check(address: DatabaseAddress) -> DatabaseAddress:
-    """Override the URL's sslmode. A provider's CA also signs its other customers' servers."""
+    """Require TLS host name verification, since a cloud CA also signs other customers' servers."""
     parameters = dict(address.tls)
     if (mode := parameters["sslmode"]) in ("disable", "prefer"):
         raise ConfigError(f"--metadata-ca requires TLS, but the URL has sslmode={mode}. Remove it")

@@ -35,6 +35,6 @@ def parse_keep(option: str, text: str) -> int:
 
 
 def keep_text(seconds: int) -> str:
-    """Format a time in a form that `parse_keep` accepts."""
+    """Format a history retention period in a form that `parse_keep` accepts."""
     size, unit = next(each for each in _UNITS if seconds % each[0] == 0)
     return f"{seconds // size}{unit}" if seconds else "off"

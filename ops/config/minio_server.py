@@ -42,7 +42,7 @@ _log = logging.getLogger("ostraka.config")
 
 
 class MinioArguments(NamedTuple):
-    """The command line of `ostraka server`. An empty value was not given."""
+    """The command line of `ostraka server`. Omitted arguments are empty."""
 
     directories: Sequence[str] = ()
     address: str = ""
@@ -79,7 +79,7 @@ def translate_minio_server(
     """Return the configuration and root's keys, and log what is ignored. Raises ConfigError."""
     variables = MinioVariables(environ)
     if variables.is_on("MINIO_DISTRIBUTED_MODE_ENABLED"):
-        raise _build_cluster_error("MINIO_DISTRIBUTED_MODE_ENABLED")
+        raise _distributed_mode_error("MINIO_DISTRIBUTED_MODE_ENABLED")
     credentials = credentials_from_environment(environ) or _read_credentials(variables)
     directories = _find_directories(arguments.directories, variables)
     bind, port, console_port = _parse_addresses(arguments, variables)
@@ -147,7 +147,7 @@ def _is_store(directory: Path) -> bool:
     return os.path.exists(directory / "ostraka.json")
 
 
-def _build_cluster_error(cause: str) -> ConfigError:
+def _distributed_mode_error(cause: str) -> ConfigError:
     return ConfigError(
         f"{cause} is for a distributed MinIO, but this command runs one machine. Give local "
         "directories, or build a cluster with `ostraka up`"
@@ -178,7 +178,7 @@ def _find_directories(given: Sequence[str], variables: MinioVariables) -> list[P
     if not words or not all(words):
         raise ConfigError("the data directory is missing. Give it like this: ostraka server /data")
     if url := next((word for word in words if "://" in word), None):
-        raise _build_cluster_error(url)
+        raise _distributed_mode_error(url)
     with convert_errors(ValueError, to=ConfigError):
         paths = [
             Path(os.path.abspath(p)) for word in words for p in expand_ranges(word, DRIVES_MAX)

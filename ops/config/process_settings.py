@@ -12,7 +12,7 @@ from ops.config.sign_in_settings import SignInSettings
 from placement.metastore.postgres.address import DatabaseAddress
 
 NODE = "local"
-"""The name of the one node of `serve`."""
+"""The name of the only storage node in a single-machine store (`ostraka serve`)."""
 STARTUP_PROGRESS_PREFIX = b"busy "
 """The prefix of a starting child's progress message, which extends the start timeout."""
 
@@ -42,7 +42,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     etcd_file: str = ""
     """A file that lists etcd's members. It is reread when members are replaced."""
     etcd_local: str = ""
-    """The URL that a member on this machine has, if there is one."""
+    """The URL of the etcd member on this machine, if there is one."""
     etcd_ca: str = ""
     etcd_cert: str = ""
     etcd_key: str = ""
@@ -57,7 +57,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     The name would not identify it, because a replacement can take a lost machine's name.
     """
     database: DatabaseAddress | None = None
-    """The database of `--metadata`. Without it, records in PostgreSQL are read through the writer."""
+    """The PostgreSQL address (`--metadata`). Without it, reads go through the metadata writer."""
 
 
 class EncryptionSettings(msgspec.Struct, frozen=True, kw_only=True):

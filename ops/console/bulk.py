@@ -104,13 +104,13 @@ async def run_bulk_job_step(store: StoreClient, job: BulkJob, cursor: str) -> St
     result = StepResult()
     if not cursor:
         if job.keys:
-            await _process_keys(store, job, job.keys, result)
+            await _apply_to_keys(store, job, job.keys, result)
         result.next_cursor = str(_Cursor(0)) if job.folders else ""
         return result
     position = _Cursor.parse(cursor)
     if position.folder >= len(job.folders):
         return result
-    after = await _process_folder(store, job, job.folders[position.folder], position, result)
+    after = await _apply_to_folder(store, job, job.folders[position.folder], position, result)
     if after is None and position.folder + 1 < len(job.folders):
         after = _Cursor(position.folder + 1)
     result.next_cursor = "" if after is None else str(after)
@@ -129,7 +129,7 @@ async def _undo_step(store: StoreClient, deletion: Deletion, cursor: str) -> Ste
     return result
 
 
-async def _process_keys(
+async def _apply_to_keys(
     store: StoreClient, job: BulkJob, keys: Iterable[str], result: StepResult
 ) -> None:
     match job.action:
@@ -151,19 +151,19 @@ async def _process_keys(
             raise ConsoleError(404, "", translate("error_page.not_found"))
 
 
-async def _process_folder(
+async def _apply_to_folder(
     store: StoreClient, job: BulkJob, folder: str, cursor: _Cursor, result: StepResult
 ) -> _Cursor | None:
     """Process one page of a folder. Return the next cursor, or None at the end of the folder."""
     if job.action in ("restore", "empty"):
-        return await _process_versions(store, job, folder, cursor, result)
+        return await _apply_to_versions(store, job, folder, cursor, result)
     limit = DELETES_PER_STEP if job.action == "delete" else COPIES_PER_STEP
     page = await store.list_folder(job.bucket, folder, cursor.key, is_flat=True, limit=limit)
-    await _process_keys(store, job, [each.key for each in page.objects], result)
+    await _apply_to_keys(store, job, [each.key for each in page.objects], result)
     return cursor._replace(key=page.objects[-1].key) if page.next_token else None
 
 
-async def _process_versions(
+async def _apply_to_versions(
     store: StoreClient, job: BulkJob, folder: str, cursor: _Cursor, result: StepResult
 ) -> _Cursor | None:
     query = (

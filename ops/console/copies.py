@@ -44,7 +44,7 @@ async def copy_object(
     size_bytes = int(source_headers.get("content-length", "0"))
     headers = {"x-amz-copy-source": _copy_source(source), **precondition}
     headers |= _restored_headers(source, source_headers)
-    with explain_conflict("object.already_exists", target.key, code="PreconditionFailed"):
+    with precondition_as_409("object.already_exists", target.key, code="PreconditionFailed"):
         if size_bytes <= PART_SIZE_BYTES:
             response = await store.request("PUT", target.bucket, target.key, headers=headers)
             _require_success(response.body)
@@ -58,13 +58,13 @@ async def move_object(store: StoreClient, source: ObjectRef, target: ObjectRef) 
     if source.bucket == target.bucket and not is_folder:
         headers = {"x-amz-rename-source": "/" + quote(source.key), "if-none-match": "*"}
         query = (("renameObject", ""),)
-        with explain_conflict("object.already_exists", target.key, code="PreconditionFailed"):
+        with precondition_as_409("object.already_exists", target.key, code="PreconditionFailed"):
             await store.request("PUT", target.bucket, target.key, query, headers=headers)
         return
     source_headers = await store.head_object(*source)
     await copy_object(store, source, target)
     # If the source was overwritten after the copy, deleting it would lose data.
-    with explain_conflict("object.replaced_during_move"):
+    with precondition_as_409("object.replaced_during_move"):
         await store.delete(source.bucket, source.key, etag=source_headers["etag"])
 
 
@@ -122,7 +122,7 @@ async def _copy_in_parts(
                 "x-amz-copy-source-range": f"bytes={begin}-{end}",
                 "x-amz-copy-source-if-match": source_headers["etag"],
             }
-            with explain_conflict("errors.OperationAborted"):
+            with precondition_as_409("errors.OperationAborted"):
                 response = await store.request("PUT", *destination, query, headers=part_headers)
             _require_success(response.body)
             part_etags[number] = parse_response(
@@ -156,7 +156,7 @@ async def complete_upload(
 
 
 def _restored_headers(source: ObjectRef, source_headers: dict[str, str]) -> dict[str, str]:
-    """Return the headers with which an object from the history keeps what a copy would reset."""
+    """Return headers that preserve the attributes which a copy from bucket history would reset."""
     if parse_history_bucket_name(source.bucket) is None:
         return {}
     return {name: source_headers[name] for name in _RESTORED_HEADERS if name in source_headers}
@@ -177,8 +177,8 @@ def _require_success(body: bytes) -> None:
 
 
 @contextmanager
-def explain_conflict(text: str, name: str = "", *, code: str = "") -> Iterator[None]:
-    """Report a failed precondition as a 409. `text` is the key of a message about `name`."""
+def precondition_as_409(text: str, name: str = "", *, code: str = "") -> Iterator[None]:
+    """Turn a failed precondition into a 409 error about `name`, with the translation key `text`."""
     try:
         yield
     except ConsoleError as error:

@@ -18,7 +18,7 @@ from ops.text.language import translate
 NOTE_COOKIE: Final = "ostraka-console-note"
 """The cookie for a one-time message to the next page. A message in a URL could be forged."""
 _FAILURE_NOTE_PREFIX: Final = "!"
-"""The start of a note cookie that reports a failure. In the text itself, this is URL-encoded."""
+"""The prefix that marks a flash message cookie as an error. URL-encoded text cannot contain it."""
 FORM_SIZE_BYTES_MAX: Final = 1 << 20
 NOTE_LENGTH_MAX: Final = 600
 
@@ -85,7 +85,7 @@ def set_note_cookie(response: Response, note: str, *, is_failure: bool = False) 
 
 
 def read_note_cookie(request: Request) -> tuple[str, bool]:
-    """Return the note that the previous response left, or "", and whether it reports a failure."""
+    """Return the previous response's flash message, or "", and whether it reports a failure."""
     value = request.cookies.get(NOTE_COOKIE, "")
     return unquote(value.removeprefix(_FAILURE_NOTE_PREFIX)), value.startswith(_FAILURE_NOTE_PREFIX)
 

@@ -14,11 +14,11 @@ user's account, such as "user/".
 """
 _RESOURCES_MAX: Final = 100
 _UNSIMULATED_CONDITION_KEYS: Final = ("iam:", "aws:resourcetag/", "aws:requesttag/", "aws:tagkeys")
-"""Condition keys that a simulation lacks. An action that depends on one is offered."""
+"""Condition keys that the policy simulator lacks. The console shows actions that depend on them."""
 
 
 class OwnPermissions:
-    """The simulated decisions for the signed-in user. Without any, everything is allowed."""
+    """The signed-in user's simulated permissions. If there are no results, all actions pass."""
 
     def __init__(self, allowed: dict[str, set[str]] | None = None) -> None:
         """`allowed` maps each action to the resources on which it is allowed."""
@@ -35,7 +35,7 @@ class OwnPermissions:
 async def check_permissions(
     store: StoreClient, *checks: Check, bucket_policy: str = ""
 ) -> OwnPermissions:
-    """Simulate actions as the signed-in user. This costs root no request.
+    """Ask the policy simulator what the signed-in user may do. Root needs no simulation.
 
     If the store cannot simulate the user, everything is offered and the store decides later.
     """

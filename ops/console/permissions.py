@@ -37,7 +37,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-class OwnAccess(NamedTuple):
+class UserAccess(NamedTuple):
     """A summary of the user's own policies. The defaults stand for root, or for unknown policies.
 
     `has_bucket_wildcard` is true if the user may have access to more than `folders`.
@@ -68,17 +68,17 @@ class Permissions(NamedTuple):
         return self.can_copy and self.can_delete
 
 
-async def describe_own_access(store: StoreClient) -> OwnAccess:
+async def describe_own_access(store: StoreClient) -> UserAccess:
     """Ask the store for a summary of the user's policies, which earlier releases do not give."""
     if store.is_root:
-        return OwnAccess()
+        return UserAccess()
     names = {
         f"ActionNames.member.{number}": name for number, name in enumerate(_UNPROBED_ACTIONS, 1)
     }
     access = (await store.iam("GetCallerIdentity", DescribeAccess="true", **names)).get("Access")
     if not access:
-        return OwnAccess()
-    return OwnAccess(
+        return UserAccess()
+    return UserAccess(
         tuple(
             Folder(unquote(each["Bucket"]), unquote(each["Prefix"])) for each in access["Folders"]
         ),
@@ -98,7 +98,7 @@ async def probe_each(probe: Callable[[T], Awaitable[R]], items: Iterable[T]) -> 
     return await asyncio.gather(*map(run, items))
 
 
-async def accessible_folders(store: StoreClient, access: OwnAccess) -> list[Folder]:
+async def accessible_folders(store: StoreClient, access: UserAccess) -> list[Folder]:
     """Return the folders from the user's policies that exist and can be opened now."""
     results = await probe_each(lambda folder: can_open(store, *folder), access.folders)
     return [folder for folder, is_open in zip(access.folders, results, strict=True) if is_open]
@@ -134,7 +134,7 @@ async def probe_permissions(store: StoreClient, bucket: str, key: str) -> Permis
         can_upload=can_upload,
         can_delete=can_delete,
         can_configure=can_configure,
-        can_copy=can_read and (can_upload or await _can_upload_anywhere(store, access)),
+        can_copy=can_read and (can_upload or await _can_upload_somewhere(store, access)),
         can_tag=can_upload and "s3:PutObjectTagging" in actions,
         can_lock=can_upload
         and ("s3:PutObjectRetention" in actions or "s3:PutObjectLegalHold" in actions),
@@ -177,8 +177,8 @@ async def _is_allowed(store: StoreClient, method: str, bucket: str, key: str) ->
     return True
 
 
-async def _can_upload_anywhere(store: StoreClient, access: OwnAccess) -> bool:
-    """Return whether the user has a destination for copies. Many folders are not probed."""
+async def _can_upload_somewhere(store: StoreClient, access: UserAccess) -> bool:
+    """Return whether the user can upload to some folder. With many folders, assume so."""
     if "s3:PutObject" not in access.actions:
         return False
     if access.has_bucket_wildcard or len(access.folders) > CONCURRENCY:

@@ -40,7 +40,7 @@ from placement.runtime.clock import Clock
 
 PAGE_KEYS: Final = 200
 EMPTY_PAGES_MAX: Final = 100
-"""How many empty pages one listing skips. Only history buckets return them."""
+"""How many empty pages one listing skips. Only listings of a bucket's past state have them."""
 RESPONSE_SIZE_BYTES_MAX: Final = 64 << 20
 """The response size limit. 1,000 versions can take 4 MB, and a poll of live requests more."""
 PREVIEW_URL_STABLE_SECONDS: Final = 600
@@ -302,7 +302,7 @@ class StoreClient:
 
         `served_as` is a media type for inline display, or "attachment" for a download.
         """
-        _require_names(bucket, key)
+        _reject_empty_names(bucket, key)
         if {".", ".."} & set(key.split("/")):
             raise ConsoleError(400, "", translate("object.dot_segments"))
         query, stable_seconds = version_query(version), 1
@@ -426,7 +426,7 @@ class StoreClient:
 
         Pass None, not "", for an absent `bucket` or `key`.
         """
-        _require_names(bucket, key)
+        _reject_empty_names(bucket, key)
         response = await _send(
             self._s3.request(method, bucket or "", key or "", query, headers, body, size_bytes)
         )
@@ -454,7 +454,7 @@ async def or_default(request: Awaitable[T], default: D, *, on: str | int = "") -
 async def _send(
     request: Awaitable[RemoteResponse], text: str = "store_unreachable"
 ) -> RemoteResponse:
-    """Await a response. `text` is the key of the message for a port that cannot be reached."""
+    """Await a response. `text` is the translation key of the error if the store is unreachable."""
     try:
         return await request
     except RemoteRequestError as error:
@@ -487,7 +487,7 @@ def version_query(version: str) -> Query:
     return (("versionId", version),) if version else ()
 
 
-def _require_names(*names: str | None) -> None:
+def _reject_empty_names(*names: str | None) -> None:
     """Reject empty names, because a request with an empty key would address the bucket itself."""
     if "" in names:
         raise ConsoleError(400, "", translate("name_missing"))

@@ -27,7 +27,7 @@ _PERMISSION_PROBE_CHANGES: Final = 8
 
 
 class Deletion(NamedTuple):
-    """The feed's cursors before and after a deletion, and the selected keys and folders.
+    """The change feed's cursors before and after a deletion, and the selected keys and folders.
 
     `selection` has digests, because the names on a whole page would not fit into a cookie.
     """
@@ -83,7 +83,7 @@ def read_undo_offer(request: Request, bucket: str) -> str:
 
 
 async def is_undo_denied(store: StoreClient, offer: str) -> bool:
-    """Return whether the user may read none of the first objects of an encoded `Deletion`."""
+    """Return whether the user is denied read access to all sampled objects of an undo offer."""
     try:
         sources, _ = await find_deleted(store, Deletion.parse(offer), "", _PERMISSION_PROBE_CHANGES)
     except ConsoleError as error:

@@ -34,7 +34,7 @@ class BucketParameters:
     delete_objects: bool
 
     def describe_settings(self) -> str:
-        """Return a tag value that is equal for parameters that create equal buckets."""
+        """Encode the settings as a bucket tag value, which is equal for equivalent parameters."""
         settings = {
             "versioning": self.versioning,
             "objectLock": self.object_lock,

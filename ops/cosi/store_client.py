@@ -94,7 +94,7 @@ def error_code(error: ClientError) -> str:
 
 
 def convert_client_error(error: ClientError) -> CosiError:
-    """Return the failure of a call to which the store responded with an unexpected error."""
+    """Convert an unexpected S3 or IAM error to a CosiError with a gRPC status."""
     code = error_code(error)
     is_transient = error.response["ResponseMetadata"]["HTTPStatusCode"] >= 500
     default = StatusCode.UNAVAILABLE if is_transient else StatusCode.INTERNAL

@@ -51,7 +51,7 @@ class Selector:
 
 
 STORE = Selector('job=~"$job"')
-"""Selects the stores that are chosen at the top of the dashboard."""
+"""The label selector for the Ostraka stores chosen in the dashboard's drop-down list."""
 
 
 def aggregate(operator: str, series: str | Query, legend: str = "", *, by: str = "job") -> Query:

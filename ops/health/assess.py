@@ -19,19 +19,19 @@ from ops.health.inputs import HealthInputs, ObservedEtcdState
 from ops.health.problems import KINDS, Code, Effect
 from ops.health.result import Health, Problem, Severity, State, Tolerance
 from ops.health.system_rules import (
+    clock_jump_problems,
     clock_problems,
     metadata_problems,
     name_conflict_problems,
     request_problems,
-    time_problems,
     version_problems,
 )
 from ops.health.text import message_of
 from ops.health.tolerance import (
-    discount_restarted_drives,
     has_unverified_drives,
     placement_margins,
     tolerance_of,
+    tolerance_without_restarted,
 )
 from placement.cluster_map import DriveState
 
@@ -48,7 +48,7 @@ def assess(inputs: HealthInputs) -> Health:
         *database_problems(inputs),
         *name_conflict_problems(inputs),
         *clock_problems(inputs.clock_offsets),
-        *time_problems(inputs.store_time),
+        *clock_jump_problems(inputs.store_time),
         *version_problems(inputs),
     ]
     cluster, keeper = inputs.map, inputs.keeper
@@ -82,7 +82,7 @@ def assess(inputs: HealthInputs) -> Health:
         *history_problems(inputs, cluster, drives),
         *request_problems(inputs),
     ]
-    proven = discount_restarted_drives(inputs, cluster, drives, tolerance.drives)
+    proven = tolerance_without_restarted(inputs, cluster, drives, tolerance.drives)
     return _build_health(
         problems,
         msgspec.structs.replace(tolerance, drives=proven),
@@ -94,7 +94,7 @@ def assess(inputs: HealthInputs) -> Health:
 
 
 def _problems_without_etcd(inputs: HealthInputs) -> Iterator[Problem]:
-    """Yield why requests fail while they continue on PostgreSQL and the last known nodes."""
+    """Yield the causes of failing requests while etcd is down but PostgreSQL still serves."""
     if (cluster := inputs.map) is not None:
         drives = drives_of(inputs, cluster)
         offline = {drive.place.drive_id for drive in drives if not drive.is_readable}

@@ -1,4 +1,4 @@
-"""Rules about PostgreSQL, the metadata writers, and the move of the records out of etcd."""
+"""Rules about PostgreSQL, the metadata writers, and the move of the metadata out of etcd."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -13,7 +13,7 @@ from placement.metastore.postgres.address import parse_database_url
 ETCD_SIZE_BYTES_MAX: Final = 8 << 30
 """The largest database that etcd's makers recommend."""
 RECOMMEND_MOVE_AT_QUOTA_SHARE: Final = 0.5
-"""The share of etcd's quota at which a move is recommended, which leaves time to plan it."""
+"""The used share of etcd's quota at which moving to PostgreSQL is advised, with time to plan."""
 MOVE_COMMAND: Final = ("ostraka", "admin", "metadata", "move")
 
 
@@ -32,15 +32,15 @@ def database_problems(inputs: HealthInputs) -> Iterator[Problem]:
             yield _find_cause_of_outage(database)
         return
     if database.move_step:
-        yield _describe_move(database)
+        yield _move_status_problem(database)
     elif not database.holds_records:
-        yield from _recommend_move(etcd, database)
+        yield from _recommend_postgres(etcd, database)
     for writer in database.writers:
         if writer.is_failing:
             yield problem(Code.METADATA_WRITER_FAILS, keeper=writer.keeper, error=writer.problem)
     if database.holds_records:
         yield from _standby_problems(database)
-    if names := database.processes_without_url if database.is_wanted else ():
+    if names := database.processes_without_url if database.is_or_will_be_used else ():
         lacks_writer = any(name.startswith("keeper") for name in names)
         severity = Severity.WARNING if lacks_writer else Severity.INFO
         yield problem(Code.METADATA_OPTION_MISSING, severity=severity, names=join_names(names))
@@ -74,13 +74,13 @@ def _standby_problems(database: ObservedDatabase) -> Iterator[Problem]:
         yield problem(Code.POSTGRES_LAST_STANDBY, severity=Severity.INFO if is_intended else None)
 
 
-def _describe_move(database: ObservedDatabase) -> Problem:
+def _move_status_problem(database: ObservedDatabase) -> Problem:
     if database.move_obstacle:
         return problem(Code.METADATA_MOVE_BLOCKED, error=database.move_obstacle)
     return problem(Code.METADATA_MOVING, command=MOVE_COMMAND, copied=database.move_copied)
 
 
-def _recommend_move(etcd: ObservedEtcdState, database: ObservedDatabase) -> Iterator[Problem]:
+def _recommend_postgres(etcd: ObservedEtcdState, database: ObservedDatabase) -> Iterator[Problem]:
     used_bytes = max((member.in_use_bytes for member in etcd.members), default=0)
     quotas = (member.quota_bytes for member in etcd.members if member.quota_bytes)
     limit_bytes = min((ETCD_SIZE_BYTES_MAX, *quotas))

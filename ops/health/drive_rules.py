@@ -9,7 +9,7 @@ from ops.health.inputs import NOT_ON_NODE_REASON, HealthInputs, LocalMetadata
 from ops.health.problems import Code, problem
 from ops.health.result import Problem
 from placement.cluster_map import ClusterMap, DriveState
-from placement.map_changes import auto_out_blocker
+from placement.map_changes import why_cannot_mark_out
 from storage_node.interface import DriveCondition
 
 
@@ -103,7 +103,7 @@ def _node_replacement_advice(
     left = _count_remaining_drives(cluster, lost)
     if left < cluster.scheme.width:
         yield problem(Code.MACHINE_NEEDED, left=left, scheme=str(cluster.scheme))
-    elif auto_out_blocker(cluster, lost_ids) is None:
+    elif why_cannot_mark_out(cluster, lost_ids) is None:
         command = admin_command(inputs, "drive", "out", *_short_ids(silent))
         yield problem(Code.DRIVES_REPLACEABLE, drives=silent, command=command)
 

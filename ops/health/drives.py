@@ -17,7 +17,7 @@ class Drive:
     report: DriveReport
     summary: AffectedDrive
     has_restarted: bool
-    """Whether the drive is in use and readable, but its node has started since the last scan."""
+    """Whether the drive is in use and readable, but its node restarted after the last scan."""
 
     @property
     def is_lost(self) -> bool:

@@ -11,11 +11,11 @@ from ops.text.units import size_text
 from placement.cluster_map import ClusterMap, DriveState
 
 USED_SHARE_MAX: Final = 0.7
-"""The used fraction of space at which to warn about history. It is low, as deletes do not help."""
+"""The used fraction of space at which to warn about history. It is low, as deletes free nothing."""
 HISTORY_TO_FREE_RATIO_MIN: Final = 1 / 3
-"""History that is smaller than this share of the free space is not what fills the store."""
+"""The minimum size of bucket history, relative to the free space, that causes a space warning."""
 RECORD_SIZE_BYTES: Final = 900
-"""The metadata of one overwrite or delete in the history, for keys of about 40 bytes."""
+"""The metadata size of one overwrite or delete in bucket history, for keys of about 40 bytes."""
 SEQUENCER_STALLED_SECONDS: Final = 120
 EXPIRY_STALLED_SECONDS: Final = 3600
 _FULL_PERCENT: Final = 100
@@ -37,22 +37,20 @@ def history_problems(
         code = Code.HISTORY_AT_LIMIT if percent >= _FULL_PERCENT else Code.HISTORY_NEAR_LIMIT
         yield problem(code, account=account, percent=percent)
     with_parity = history.size_bytes * cluster.scheme.width // cluster.scheme.k
-    if percent := _percent_used_if_filled_by(with_parity, *_drive_space(drives)):
+    if percent := _history_warning_percent(with_parity, *_drive_space(drives)):
         yield problem(Code.HISTORY_FILLS_DRIVES, percent=percent, size=size_text(with_parity))
     if inputs.database.holds_records:  # PostgreSQL does not tell how much space it has left
         return
     metadata = inputs.metadata
     stores = metadata.members if isinstance(metadata, ObservedEtcdState) else [metadata]
     in_metadata = history.records * RECORD_SIZE_BYTES
-    percents = [
-        _percent_used_if_filled_by(in_metadata, s.size_bytes, s.quota_bytes) for s in stores
-    ]
+    percents = [_history_warning_percent(in_metadata, s.size_bytes, s.quota_bytes) for s in stores]
     if percent := max(percents, default=0):
         yield problem(Code.HISTORY_FILLS_METADATA, percent=percent, size=size_text(in_metadata))
 
 
-def _percent_used_if_filled_by(history_bytes: int, used_bytes: int, capacity_bytes: int) -> int:
-    """Return how full a store is if that calls for a warning about history, and otherwise 0."""
+def _history_warning_percent(history_bytes: int, used_bytes: int, capacity_bytes: int) -> int:
+    """Return the percentage of space used if bucket history is filling the store, or else 0."""
     if not capacity_bytes or used_bytes < USED_SHARE_MAX * capacity_bytes:
         return 0
     if history_bytes <= HISTORY_TO_FREE_RATIO_MIN * max(capacity_bytes - used_bytes, 0):

@@ -7,7 +7,7 @@ from gateway.metadata.slow_hardware import SlowHardwareRecord
 from ops.canary.result import CanaryResult
 from ops.health.keeper_findings import KeeperFindings
 from ops.health.restarts import NodeTraffic
-from ops.keeper.repair.node_runs import NodeRuns
+from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.keeper.writer_reports import WriterReport
 from ops.store.time.rules import StoreTime
 from placement.cluster_map import ClusterMap
@@ -77,13 +77,13 @@ class EtcdMember:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ObservedEtcdState:
-    """The observed state of etcd, which holds a cluster's membership and, by default, its records."""
+    """The observed state of etcd, which holds cluster membership and, by default, all metadata."""
 
     responds: bool = True
     """Whether a linearizable read succeeded, which requires a quorum."""
     members: Sequence[EtcdMember] = ()
     intended_voters: int = 0
-    """The number of members that must be known to vote before the state is `ok`."""
+    """The number of voting etcd members that are required for the store's health to be `ok`."""
     is_full: bool = False
     """Whether the NOSPACE alarm is active."""
     is_corrupt: bool = False
@@ -108,18 +108,18 @@ class ObservedDatabase:
 
     holds_records: bool = False
     responds: bool = True
-    """False if the database holds the records and this process cannot read them."""
+    """False if PostgreSQL holds the metadata and this process cannot read it."""
     writers: Sequence[WriterReport] = ()
     move_step: str = ""
-    """The step of the move from etcd, or "" if none is under way."""
+    """The step of the metadata move from etcd to PostgreSQL, or "" if none is under way."""
     move_copied: int = 0
     move_obstacle: str = ""
     processes_without_url: Sequence[str] = ()
     """The gateways and keepers that were started without `--metadata`."""
 
     @property
-    def is_wanted(self) -> bool:
-        """Whether the records are in the database, or on their way there."""
+    def is_or_will_be_used(self) -> bool:
+        """Whether the metadata is in PostgreSQL, or is being moved there."""
         return self.holds_records or bool(self.move_step)
 
     @property
@@ -175,7 +175,7 @@ class HealthInputs:
     empty_directories: Mapping[DriveId, EmptyDirectory] = field(default_factory=dict)
     self_created_paths: frozenset[str] = frozenset()
     """The drive directories that `serve --drives N` created, which it refills if empty."""
-    node_runs: NodeRuns = field(default_factory=NodeRuns)
+    node_runs: NodeProcessIds = field(default_factory=NodeProcessIds)
     """The run id, which changes at each restart, of every node that is registered in etcd."""
     registered_drives: Sequence[DriveRecord] = ()
     name_conflicts: Sequence[NameConflict] = ()
@@ -190,5 +190,5 @@ class HealthInputs:
 
     @property
     def is_metadata_readable(self) -> bool:
-        """Whether both the membership and the records can be read."""
+        """Whether both the cluster membership and the object metadata can be read."""
         return self.metadata.responds and self.database.responds

@@ -16,14 +16,14 @@ class KeeperFindings:
     scanned_epoch: int | None = None
     """The map epoch of the last complete scan. None means the current epoch."""
     verified_slots: frozenset[int] | None = None
-    """The slots of the drives that were online throughout the last scan. None means all drives."""
+    """The map indexes of the drives online throughout the last shard scan. None means all."""
     scanned_runs: Mapping[str, bytes] = field(default_factory=dict)
-    """The process of each node during the last scan.
+    """Each node's run id, which changes at each restart, during the last shard scan.
 
     It is empty before the first scan, under `serve`, and for keepers of the first two releases.
     """
     written_off_slots: frozenset[int] = frozenset()
-    """The slots of failed drives, which the last shard scan and its loss tolerances exclude."""
+    """The map indexes of failed drives, which the last scan did not count toward redundancy."""
     repairs_pending: int = 0
     scan_objects_left: int = 0
     scan_eta_seconds: float = 0.0

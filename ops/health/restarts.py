@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ops.keeper.job_status import RepairStatus
-from ops.keeper.repair.node_runs import NodeRuns
+from ops.keeper.repair.node_runs import NodeProcessIds
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.failure_margins import margins_of
 from placement.ids import DriveId
@@ -34,7 +34,7 @@ class NodeTraffic:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestartInputs:
-    """The state of a cluster as far as restarts depend on it."""
+    """The cluster state that decides whether a rolling restart may stop the next node."""
 
     map: ClusterMap
     nodes: Mapping[str, NodeRecord]
@@ -43,7 +43,7 @@ class RestartInputs:
     marked_slots: frozenset[int] = frozenset()
     """The drives that writes have skipped since the last shard scan began."""
     traffic: Mapping[str, NodeTraffic] = field(default_factory=dict)
-    """The reports of the nodes that are recent enough to give one."""
+    """Each node's report on its clients. Nodes of earlier releases send none."""
 
     @property
     def in_use(self) -> list[MapDrive]:
@@ -68,11 +68,11 @@ class RestartInputs:
         return frozenset(drive.drive_id for drive in self.in_use if self.node_of(drive) == node)
 
 
-def why_node_is_unsettled(inputs: RestartInputs, node: str) -> str:
-    """Return why other nodes must not be stopped yet after this node's start, or else ""."""
+def why_restart_must_wait(inputs: RestartInputs, node: str) -> str:
+    """Return why a rolling restart must still wait after this node's start, or else ""."""
     if not inputs.drives_of(node):
         return ""
-    if reason := _why_cluster_is_unsettled(inputs):
+    if reason := _why_cluster_is_unready(inputs):
         return reason
     if (
         _layout_tolerates_machine_loss(inputs)
@@ -87,7 +87,7 @@ def why_node_must_not_stop(inputs: RestartInputs, node: str) -> str:
     own, offline = inputs.drives_of(node), inputs.offline
     if own <= offline:
         return ""
-    if reason := _why_cluster_is_unsettled(inputs):
+    if reason := _why_cluster_is_unready(inputs):
         return reason
     if _layout_tolerates_machine_loss(inputs) and margins_of(inputs.map, offline | own).drives < 0:
         return "drives are offline, so stopping this node would make objects unreadable"
@@ -116,7 +116,7 @@ def _layout_tolerates_machine_loss(inputs: RestartInputs) -> bool:
     return margins_of(inputs.map, frozenset()).machines >= 1
 
 
-def _why_cluster_is_unsettled(inputs: RestartInputs) -> str:
+def _why_cluster_is_unready(inputs: RestartInputs) -> str:
     nodes = {inputs.node_of(drive) for drive in inputs.in_use}
     if absent := nodes - inputs.nodes.keys():
         return f"node {min(absent)} is offline"
@@ -131,7 +131,7 @@ def _why_shards_are_unverified(inputs: RestartInputs) -> str:
     if any(inputs.condition_of(drive) is DriveCondition.RECOVERING for drive in inputs.in_use):
         return "a drive is rebuilding its index"
     online = {d.slot for d in inputs.in_use if inputs.condition_of(d) is DriveCondition.UP}
-    runs = NodeRuns.from_records(inputs.nodes, inputs.drives)
+    runs = NodeProcessIds.from_records(inputs.nodes, inputs.drives)
     restarted = runs.restarted_drives(inputs.map, repair.scanned_runs)
     if (
         repair.due

@@ -79,7 +79,7 @@ class Health(msgspec.Struct, frozen=True, kw_only=True):
     drives_in_use: int = 0
     scheme: str = ""
     unverified_tolerance: int = 0
-    """The amount by which `tolerance.drives` rises if the drives of restarted nodes prove complete."""
+    """The extra drive failures tolerated once a scan shows that restarted nodes lost no shards."""
 
     def has(self, code: str) -> bool:
         return any(problem.code == code for problem in self.problems)

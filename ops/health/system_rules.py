@@ -16,7 +16,7 @@ from placement.metastore.sqlite.reserve import LOW_FREE_SPACE_BYTES
 
 USED_SHARE_MAX: Final = 0.8
 UNCONFIRMED_CLOCK_SECONDS_MAX: Final = 3600
-"""How far confirmed time may lag the clock without a warning. Every reboot adds some lag."""
+"""How far the time used for expiry may lag the wall clock without a warning. Reboots add lag."""
 CLOCK_JUMP_REPORT_WINDOW_SECONDS: Final = 3600
 CLOCK_SKEW_SECONDS_MAX: Final = 30.0
 
@@ -71,7 +71,7 @@ def _etcd_problems(etcd: ObservedEtcdState) -> Iterator[Problem]:
 def _membership_problems(
     etcd: ObservedEtcdState, *, are_records_readable: bool
 ) -> Iterator[Problem]:
-    """Yield the problems of an etcd that holds no records, and so does not stop requests."""
+    """Yield the problems of an etcd that holds only membership data. They do not stop requests."""
     if are_records_readable and (etcd.is_corrupt or not etcd.responds):
         failed = [one.name for one in etcd.members if one.is_corrupt or not one.is_online]
         yield problem(Code.MEMBERSHIP_UNAVAILABLE, members=join_names(failed) or "?")
@@ -129,8 +129,8 @@ def clock_problems(offsets: Mapping[str, float]) -> Iterator[Problem]:
             yield problem(code, host=machine, skew_seconds=round(abs(skew)))
 
 
-def time_problems(state: StoreTime | None) -> Iterator[Problem]:
-    """Yield the differences between the store's time and the wall clock."""
+def clock_jump_problems(state: StoreTime | None) -> Iterator[Problem]:
+    """Yield problems if the wall clock has jumped, or the time used for expiry lags behind it."""
     if state is None:
         return
     if state.jump_ns:

@@ -101,7 +101,7 @@ def tolerance_of(
     return Tolerance(drives=spare, machines=machines, zones=zones, etcd_members=quorum)
 
 
-def discount_restarted_drives(
+def tolerance_without_restarted(
     inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], presumed: int
 ) -> int:
     """Return how many drives can fail if the restarted ones turn out to have lost their shards.

@@ -11,7 +11,7 @@ UNCONFIRMED_DELETE_FRACTION_MAX: Final = 0.05
 
 
 class DeletionQuestion(NamedTuple):
-    """The import would delete up to `deleted` of the `total` versions in a bucket."""
+    """A request to confirm that an import may delete up to `deleted` of `total` object versions."""
 
     bucket: str
     deleted: int

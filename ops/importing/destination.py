@@ -1,4 +1,4 @@
-"""Checks what Ostraka would accept. The dry run and the copy both call these checks."""
+"""Checks whether Ostraka would accept imported data, in both dry runs and real imports."""
 
 from collections.abc import Mapping
 from typing import Final, NamedTuple

@@ -20,9 +20,9 @@ from gateway.minio_admin.encryption import DecryptionError, decrypt_message
 from gateway.minio_admin.import_items import (
     DEPLOYMENT_PREFIX,
     IMPORT_PATH,
+    IdentityKind,
     ImportItem,
     ImportResult,
-    ItemKind,
 )
 from ops.importing.endpoints import Endpoint
 from ops.importing.entries import OUTDATED_EXPORT_MESSAGE, Entry, Outcome
@@ -39,13 +39,13 @@ from placement.runtime.clock import SystemClock
 from placement.runtime.user_files import UserFileError, read_binary_file
 
 EARLIER_IMPORT_ENTRY_KIND: Final = "imported identity"
-"""The kind of an entry for an identity that may or may not have come from this source."""
+"""The report category for an identity that was imported earlier, possibly from another source."""
 _UNCERTAIN_ORIGIN_MESSAGE: Final = (
     "The source does not have it. It is kept, because MinIO's deployment ID was unknown in this "
     "import or in the one that created it. If it came from this source, delete it in Ostraka."
 )
 _ALL_IDENTITIES: Final = ("identities", "all")
-"""The kind and name of an entry that concerns the whole import of identities."""
+"""The kind and name of a report entry about the identity import as a whole."""
 _PROBE_REQUEST_NAME: Final = "ostraka-import-probe"
 _MINIO_PROBE_RESPONSE: Final = (426, "XMinioAdminVersionMismatch")
 _VERIFICATION_FAILURES: Final = {
@@ -78,7 +78,7 @@ def import_identities(
         if export_file is not None:
             archive = _read_export(export_file)
         elif _has_admin_api(client := MinioAdminClient(source), is_expected=is_minio):
-            archive = _archive_of(_get(client, "export-iam"))
+            archive = _export_archive_of(_get(client, "export-iam"))
         else:
             reason = (
                 "The source does not respond as MinIO does, so its users and policies are not "
@@ -96,7 +96,7 @@ def import_identities(
         exported = parse(archive)
         origin = source.url
         try:
-            origin = _identify(source)
+            origin = _identify_source(source)
             is_checked = dry_run and is_minio and export_file is not None
             if is_checked and (current := _try_download_export(source)):
                 for kind, name in exported.differences(parse(current)):
@@ -104,8 +104,10 @@ def import_identities(
         except (InvalidExport, _Rejected) as error:
             reason = f"They could not be compared with the source. {error}"
             yield Entry(*_ALL_IDENTITIES, Outcome.UNVERIFIED, reason)
-        yield from _Copier(MinioAdminClient(destination), origin, dry_run=dry_run).run(exported)
-        yield from _general_notes(exported, caller_key, destination)
+        yield from _IdentityCopier(MinioAdminClient(destination), origin, dry_run=dry_run).run(
+            exported
+        )
+        yield from _uncopied_key_notes(exported, caller_key, destination)
     except (AdminUnreachable, InvalidExport, _Rejected) as error:
         yield Entry(*_ALL_IDENTITIES, Outcome.LEFT_BEHIND, str(error))
 
@@ -136,7 +138,7 @@ def translate_bucket_policy(document: str) -> str:
 
 
 def _get(source: MinioAdminClient, path: str) -> AdminResponse:
-    """Return the response to a request. Raises _Rejected if it allows no conclusion."""
+    """GET a path of the source's admin API. Raises _Rejected if the response is inconclusive."""
     response = source.request("GET", path)
     if response.status in TRANSIENT_STATUSES:
         message = response.error[1].rstrip(".")
@@ -169,10 +171,10 @@ def _try_download_export(source: Endpoint) -> bytes | None:
     The result is only compared and never applied, so the admin API need not prove itself.
     """
     response = _get(MinioAdminClient(source), "export-iam")
-    return None if response.status in BLOCKED_STATUSES else _archive_of(response)
+    return None if response.status in BLOCKED_STATUSES else _export_archive_of(response)
 
 
-def _archive_of(response: AdminResponse) -> bytes:
+def _export_archive_of(response: AdminResponse) -> bytes:
     if response.status == 200 and response.body.startswith(b"PK"):
         return response.body
     advice = " Its key needs admin:ExportIAM." if response.status == 403 else ""
@@ -195,7 +197,7 @@ def _find_service_account(source: Endpoint, access_key: str) -> ServiceAccountIn
         return None
 
 
-def _identify(source: Endpoint) -> str:
+def _identify_source(source: Endpoint) -> str:
     """Return the source's deployment ID, or its URL if it is not MinIO or does not reveal the ID.
 
     With the ID, another MinIO at the same address does not appear to have deleted every user.
@@ -215,31 +217,33 @@ def _read_export(file: Path) -> bytes:
         raise InvalidExport(f"{error}.") from None
 
 
-def _general_notes(
+def _uncopied_key_notes(
     exported: MinioIdentities, caller_key: str, destination: Endpoint
 ) -> Iterator[Entry]:
     reason = "MinIO does not export these. Clients that use any must request new ones."
     yield Entry("temporary credentials", "from STS", Outcome.NOTE, reason)
     keys = {
-        name for kind, name in exported.names() if kind in (ItemKind.USER, ItemKind.SERVICE_ACCOUNT)
+        name
+        for kind, name in exported.names()
+        if kind in (IdentityKind.USER, IdentityKind.SERVICE_ACCOUNT)
     }
     if caller_key in keys or caller_key != destination.credentials.access_key:
         reason = (
             "The key of MinIO's root is not copied. If clients use it, start Ostraka with it in "
             "OSTRAKA_ROOT_ACCESS_KEY and OSTRAKA_ROOT_SECRET_KEY."
         )
-        yield Entry(ItemKind.USER, "root", Outcome.NOTE, reason)
+        yield Entry(IdentityKind.USER, "root", Outcome.NOTE, reason)
 
 
-class _Copier:
+class _IdentityCopier:
     """Sends the identities of one export to the destination."""
 
     def __init__(self, client: MinioAdminClient, origin: str, *, dry_run: bool) -> None:
         self._client = client
         self._origin = origin
         self._dry_run = dry_run
-        self._failed: dict[tuple[ItemKind, str], ImportItem] = {}
-        self._names: dict[tuple[ItemKind, str], str] = {}
+        self._failed: dict[tuple[IdentityKind, str], ImportItem] = {}
+        self._names: dict[tuple[IdentityKind, str], str] = {}
         """The spelling of each lower-case name that was seen."""
 
     def run(self, exported: MinioIdentities) -> Iterator[Entry]:
@@ -256,23 +260,23 @@ class _Copier:
                     )
         obsolete = {
             kind: [name for name in imported.get(kind, ()) if (kind, name) not in current]
-            for kind in ItemKind
+            for kind in IdentityKind
         }
         # Keys are deleted first, to free their names. Groups and policies are in use until the end.
-        for kind in (ItemKind.SERVICE_ACCOUNT, ItemKind.USER):
+        for kind in (IdentityKind.SERVICE_ACCOUNT, IdentityKind.USER):
             yield from (self._delete(kind, name) for name in obsolete[kind])
         for item in exported.items:
             yield self._copy(item)
             if item.document and (problem := describe_misspelled_action(json.dumps(item.document))):
                 yield Entry(item.kind, item.name, Outcome.NOTE, problem)
-        for kind in (ItemKind.GROUP, ItemKind.POLICY):
+        for kind in (IdentityKind.GROUP, IdentityKind.POLICY):
             yield from (self._delete(kind, name) for name in obsolete[kind])
         yield from exported.remarks
 
-    def _list_imported(self, query: Mapping[str, str]) -> dict[ItemKind, list[str]]:
+    def _list_imported(self, query: Mapping[str, str]) -> dict[IdentityKind, list[str]]:
         listing = self._send("GET", IMPORT_PATH, {"origin": self._origin, **query})
         try:
-            return msgspec.json.decode(listing, type=dict[ItemKind, list[str]])
+            return msgspec.json.decode(listing, type=dict[IdentityKind, list[str]])
         except (msgspec.DecodeError, UnicodeDecodeError):
             raise _Rejected("The destination is not Ostraka's S3 port.") from None
 
@@ -296,8 +300,8 @@ class _Copier:
         return Entry(item.kind, item.name, Outcome.COPIED if result.is_new else Outcome.UNCHANGED)
 
     def _check_name_and_parent(self, item: ImportItem) -> None:
-        if item.kind is ItemKind.SERVICE_ACCOUNT:
-            if (ItemKind.USER, item.parent) in self._failed:
+        if item.kind is IdentityKind.SERVICE_ACCOUNT:
+            if (IdentityKind.USER, item.parent) in self._failed:
                 raise _Rejected(f"Its user {item.parent} could not be copied.")
         elif (
             other := self._names.setdefault((item.kind, item.name.lower()), item.name)
@@ -309,21 +313,22 @@ class _Copier:
 
         The identity is disabled if one of them may have denied something.
         """
-        links = [(ItemKind.POLICY, each) for each in item.policies]
-        links += [(ItemKind.GROUP, each) for each in item.groups]
+        links = [(IdentityKind.POLICY, each) for each in item.policies]
+        links += [(IdentityKind.GROUP, each) for each in item.groups]
         lost = [self._failed[each] for each in links if each in self._failed]
         if not lost:
             return item, ""
         may_deny = any(
-            each.kind is ItemKind.GROUP or '"Deny"' in json.dumps(each.document) for each in lost
+            each.kind is IdentityKind.GROUP or '"Deny"' in json.dumps(each.document)
+            for each in lost
         )
         reduced = msgspec.structs.replace(
             item,
             policies=tuple(
-                each for each in item.policies if (ItemKind.POLICY, each) not in self._failed
+                each for each in item.policies if (IdentityKind.POLICY, each) not in self._failed
             ),
             groups=tuple(
-                each for each in item.groups if (ItemKind.GROUP, each) not in self._failed
+                each for each in item.groups if (IdentityKind.GROUP, each) not in self._failed
             ),
             is_enabled=item.is_enabled and not may_deny,
         )
@@ -334,7 +339,7 @@ class _Copier:
             f"It lacks {names}, which could not be copied.{consequence if may_deny else ''}",
         )
 
-    def _delete(self, kind: ItemKind, name: str) -> Entry:
+    def _delete(self, kind: IdentityKind, name: str) -> Entry:
         try:
             if not self._dry_run:
                 self._send(*_deletion_request(kind, name))
@@ -361,15 +366,15 @@ class _Copier:
         raise _Rejected(message)
 
 
-def _deletion_request(kind: ItemKind, name: str) -> tuple[str, str, dict[str, str], bytes]:
+def _deletion_request(kind: IdentityKind, name: str) -> tuple[str, str, dict[str, str], bytes]:
     """Return the method, path, query and body of the request that deletes an identity."""
     match kind:
-        case ItemKind.SERVICE_ACCOUNT:
+        case IdentityKind.SERVICE_ACCOUNT:
             return "DELETE", "delete-service-account", {"accessKey": name}, b""
-        case ItemKind.USER:
+        case IdentityKind.USER:
             return "DELETE", "remove-user", {"accessKey": name}, b""
-        case ItemKind.POLICY:
+        case IdentityKind.POLICY:
             return "DELETE", "remove-canned-policy", {"name": name}, b""
-        case ItemKind.GROUP:
+        case IdentityKind.GROUP:
             body = json.dumps({"group": name, "isRemove": True}).encode()
             return "PUT", "update-group-members", {}, body

@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from gateway.minio_admin.import_items import ImportItem, ItemKind
+from gateway.minio_admin.import_items import IdentityKind, ImportItem
 from gateway.s3.headers import parse_iso8601
 from ops.importing.entries import Entry, Outcome
 from placement.runtime.user_text import TextError, decode_text, parse_json
@@ -148,10 +148,12 @@ def parse_export(
         for member in group.members or ():
             memberships.setdefault(member, []).append(name)
     result = MinioIdentities()
-    result.items += [ImportItem(ItemKind.POLICY, name, policies[name]) for name in sorted(policies)]
+    result.items += [
+        ImportItem(IdentityKind.POLICY, name, policies[name]) for name in sorted(policies)
+    ]
     result.items += [
         ImportItem(
-            ItemKind.GROUP,
+            IdentityKind.GROUP,
             name,
             is_enabled=group.status != "disabled",
             policies=attached(of_groups.get(name)),
@@ -160,7 +162,7 @@ def parse_export(
     ]
     result.items += [
         ImportItem(
-            ItemKind.USER,
+            IdentityKind.USER,
             name,
             secret=user.secret_key,
             is_enabled=user.status == "enabled",
@@ -207,7 +209,7 @@ def _convert_service_account(
     name: str, account: _ServiceAccount, has_user: bool, root: str | None, now_ms: int
 ) -> ImportItem | Entry:
     """Return the item for a service account, or an entry that says why there is none."""
-    kind, expiration = ItemKind.SERVICE_ACCOUNT, account.expiration or _NO_EXPIRY_DATE
+    kind, expiration = IdentityKind.SERVICE_ACCOUNT, account.expiration or _NO_EXPIRY_DATE
     expires_ms = 0 if expiration.startswith(_NO_EXPIRY_DATE) else parse_iso8601(expiration)
     if expires_ms is None:
         return Entry(kind, name, Outcome.LEFT_BEHIND, "Its expiry time is invalid.")

@@ -35,7 +35,7 @@ class BucketPair(NamedTuple):
         return {IMPORT_HEADER: format_import_header(ImportRequest(source_id or self.source_id))}
 
     def writer(self, key: str) -> ObjectWriter:
-        """Return the writer of a key in Ostraka. It raises ImportFailure."""
+        """Return an object that uploads `key` to Ostraka. Its methods raise ImportFailure."""
         return ObjectWriter(self.destination.send, self.name, key, self.destination.retry)
 
     def plan(
@@ -58,7 +58,7 @@ async def merged_keys(
     bucket: BucketPair, source_keys: AsyncIterator[list[SourceVersion]]
 ) -> AsyncIterator[tuple[list[SourceVersion], list[StoredVersion]]]:
     """Yield the versions that each key has in the source and in Ostraka, newest first."""
-    stored_keys = group_by_key(stored_pages(bucket))
+    stored_keys = group_by_key(destination_pages(bucket))
     stored, last_key = await anext(stored_keys, None), ""
     async for versions in source_keys:
         key = versions[0].key
@@ -81,11 +81,13 @@ async def merged_keys(
 
 async def stored_versions_of(bucket: BucketPair, key: str) -> list[StoredVersion]:
     """Return the versions that one key has in Ostraka, newest first."""
-    found: list[StoredVersion] = await anext(group_by_key(stored_pages(bucket, key)), [])
+    found: list[StoredVersion] = await anext(group_by_key(destination_pages(bucket, key)), [])
     return [each for each in found if each.key == key]
 
 
-async def stored_pages(bucket: BucketPair, prefix: str = "") -> AsyncIterator[list[StoredVersion]]:
+async def destination_pages(
+    bucket: BucketPair, prefix: str = ""
+) -> AsyncIterator[list[StoredVersion]]:
     query = [("versions", ""), *listing_options(prefix or bucket.source.prefix)]
     try:
         async for page in list_pages(

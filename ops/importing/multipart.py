@@ -37,8 +37,8 @@ _CONCURRENT_PARTS: Final = 8
 _MD5_ETAG: Final = re.compile("[0-9a-f]{32}(-[0-9]+)?")
 
 
-class AlteredData(ImportFailure):
-    """The source sent other bytes than it has listed."""
+class SourceDataMismatch(ImportFailure):
+    """The data that the source sent does not match what its listing described."""
 
 
 class MissingStorageClass(Exception):
@@ -80,11 +80,11 @@ def require_size(response: RemoteResponse, size_bytes: int) -> None:
     """Raise ImportFailure if a response announces a body of another size."""
     announced = response.headers.get("content-length", str(size_bytes))
     if announced != str(size_bytes):
-        raise AlteredData(f"The source sent {announced} bytes instead of {size_bytes}.")
+        raise SourceDataMismatch(f"The source sent {announced} bytes instead of {size_bytes}.")
 
 
-async def size_checked(pieces: AsyncIterator[bytes], size_bytes: int) -> AsyncIterator[bytes]:
-    """Pass on a body of unannounced size. Its last piece is withheld unless the size is right."""
+async def iter_checking_size(pieces: AsyncIterator[bytes], size_bytes: int) -> AsyncIterator[bytes]:
+    """Stream a body that has no Content-Length, withholding the last chunk if its size is wrong."""
     held, received = b"", 0
     async for piece in pieces:
         if (received := received + len(piece)) > size_bytes:
@@ -93,7 +93,7 @@ async def size_checked(pieces: AsyncIterator[bytes], size_bytes: int) -> AsyncIt
             yield held
         held = piece
     if received != size_bytes:
-        raise AlteredData(f"The source did not send the {size_bytes} bytes that it lists.")
+        raise SourceDataMismatch(f"The source did not send the {size_bytes} bytes that it lists.")
     yield held
 
 
@@ -106,7 +106,7 @@ class Uploads:
         self._interrupted: dict[str, str] = {}
 
     async def find_interrupted(self) -> None:
-        """Find the uploads of earlier runs, which `copy` then continues."""
+        """Find the unfinished multipart uploads of earlier imports, so `copy` can resume them."""
         self._interrupted = {digest: upload_id async for _, upload_id, digest in self._list()}
 
     async def abort_unfinished(self) -> None:
@@ -149,7 +149,7 @@ class Uploads:
         else:
             etag = await upload.copy_ranges()
         if is_verifiable and checksum is None and etag not in (None, version.etag):
-            raise AlteredData(DAMAGED_IN_SOURCE)
+            raise SourceDataMismatch(DAMAGED_IN_SOURCE)
         await upload.complete(identity)
 
     async def _can_read_parts(self, version: SourceVersion) -> bool:
@@ -208,7 +208,7 @@ class _Upload:
         self._id = parse_xml(response.body).findtext("UploadId", "")
 
     async def resume(self, upload_id: str) -> None:
-        """Continue an upload. Its last part is sent again, whose response shows the encryption."""
+        """Resume an upload. Its last part is resent, to learn the encryption from the response."""
         bucket, self._id = self._bucket, upload_id
         query = [("uploadId", upload_id), ("encoding-type", "url")]
         async for page in list_pages(bucket.destination, bucket.name, self._version.key, query):
@@ -232,7 +232,7 @@ class _Upload:
         return f"{digest.hex()}-{count}" if self._has_md5_etags else None
 
     async def copy_ranges(self) -> str | None:
-        """Copy the object in ranges, in order. Return its MD5 if that is its kind of ETag."""
+        """Copy the object in consecutive ranges. Return its MD5 if the source's ETag is an MD5."""
         total = self._version.size_bytes
         step = max(RANGE_SIZE_BYTES, -(-total // PART_NUMBER_MAX))
         for number, start in enumerate(range(0, total, step), 1):
@@ -306,7 +306,7 @@ class _Upload:
                 if is_hashed:
                     pieces = hashed(pieces)
                 if "content-length" not in response.headers:
-                    raise AlteredData("The source sent a part without its length.")
+                    raise SourceDataMismatch("The source sent a part without its length.")
                 body, size_bytes = self._throttle.paced(pieces), response.headers["content-length"]
                 return await self._writer.put({}, body, int(size_bytes), query)
 

@@ -1,4 +1,4 @@
-"""Plans, copies or verifies the versions of one bucket."""
+"""Plans, copies or verifies the object versions of one bucket during an import."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -10,9 +10,9 @@ from ops.importing.listings import BucketPair, merged_keys, stored_versions_of
 from ops.importing.plan import (
     Action,
     Step,
-    compare_states,
     is_same_version,
     plan_key,
+    plan_tags_and_lock,
 )
 from ops.importing.report import CONTENT_ENTRY_KIND, VERSION_ENTRY_KIND, Phase, Report
 from ops.importing.source.listing import (
@@ -79,7 +79,7 @@ async def count_missing(bucket: BucketPair) -> tuple[int, int]:
     return count, size_bytes
 
 
-class ObjectPass:
+class ObjectSync:
     """Compares a bucket's versions in both stores. In the COPY phase it removes the differences.
 
     Keys are processed concurrently, and the versions of one key in order.
@@ -94,7 +94,7 @@ class ObjectPass:
         unlisted: UnlistedKeys,
     ) -> None:
         self.is_interrupted = False
-        """Whether a version was left behind that another run may well copy."""
+        """Whether a version failed to copy for a reason that repeating the import may fix."""
         self.stored_bytes = 0
         """The size of the versions in Ostraka that the plan neither replaces nor deletes."""
         self._bucket = bucket
@@ -105,7 +105,7 @@ class ObjectPass:
         self._unlisted = unlisted
         self._queue: asyncio.Queue[list[Step] | None] = asyncio.Queue(_QUEUED_KEYS_MAX)
         self._key_sum = 0
-        """The hashes of the current keys in the first listing, less those in the second."""
+        """The difference between two listings' sums of key hashes. It is 0 if they agree."""
         self._has_second_listing = False
 
     async def run(self, workers: int) -> None:
@@ -115,7 +115,7 @@ class ObjectPass:
             await uploads.find_interrupted()
         try:
             await run_together(
-                self._plan_and_run_steps(self._plan_all_keys, workers), self._check_second_listing()
+                self._plan_and_run_steps(self._plan_all_keys, workers), self._cross_check_listing()
             )
             omits_keys = self._has_second_listing and self._key_sum
             if omits_keys or self._bucket.source.is_listing_inconsistent:
@@ -202,7 +202,7 @@ class ObjectPass:
             for step in steps:
                 self._report_step(step)
 
-    async def _check_second_listing(self) -> None:
+    async def _cross_check_listing(self) -> None:
         if self._bucket.source.store.is_minio_or_ostraka and self._report.phase is Phase.COPY:
             return
         try:
@@ -217,7 +217,7 @@ class ObjectPass:
         self._key_sum -= key_sum or 0
 
     async def _plan_omitted_keys(self) -> None:
-        """Plan the keys whose current object, according to the second listing, Ostraka lacks."""
+        """Plan to import the objects that a cross-check listing shows and Ostraka lacks."""
         bucket = self._bucket
         async for current, stored in merged_keys(bucket, current_objects(bucket.source)):
             if not current or any(is_same_version(current[0], each) for each in stored):
@@ -238,25 +238,25 @@ class ObjectPass:
         while (steps := await self._queue.get()) is not None:
             for step in steps:
                 try:
-                    self._report_step(await self._perform(step))
+                    self._report_step(await self._perform_step(step))
                 except ImportFailure as failure:
                     self.is_interrupted |= failure.is_transient
                     self._report_step(step._replace(action=Action.REJECT, reason=str(failure)))
 
-    async def _perform(self, step: Step) -> Step:
-        """Resolve what the listings left open, apply the step if copying, and return it."""
+    async def _perform_step(self, step: Step) -> Step:
+        """Finish deciding a step by querying the source, apply it if copying, and return it."""
         transfers, phase = self._transfers, self._report.phase
         match step:
             case Step(Action.DELETE, None, StoredVersion() as stored):
                 if not await transfers.is_gone(stored):
-                    return await self._compare_unlisted(stored)
+                    return await self._compare_unlisted_version(stored)
                 if not await self._is_step_allowed(step):
                     return step._replace(action=Action.REJECT if step.reason else Action.IGNORE)
                 if phase is Phase.COPY:
                     await transfers.delete(stored)
             case Step(Action.REPORT, None, StoredVersion() as stored):
                 if not await transfers.is_gone(stored):
-                    return await self._compare_unlisted(stored)
+                    return await self._compare_unlisted_version(stored)
                 if self._deletions.is_forbidden:
                     return Step(Action.IGNORE, stored=stored)
                 return step._replace(action=Action.REJECT)
@@ -280,14 +280,14 @@ class ObjectPass:
             return await self._deletions.allows_another_deletion(self._bucket)
         return not (step.is_destructive and self._deletions.is_forbidden)
 
-    async def _compare_unlisted(self, stored: StoredVersion) -> Step:
+    async def _compare_unlisted_version(self, stored: StoredVersion) -> Step:
         """Compare a version that the source still has, although the listing skipped it."""
         source = self._bucket.source
         listed = [] if source.store.is_minio else await source_versions_of(source, stored.key)
         for step in plan_key([each for each in listed if each.token == stored.token], [stored]):
             if step.source is not None:
                 source.is_listing_inconsistent |= source.lists_versions
-                return await self._perform(step)
+                return await self._perform_step(step)
         hides_keys = source.store.is_minio or source.store.is_seaweedfs
         if hides_keys and not (listed or self._unlisted.why_incomplete):
             self._report.tally(Outcome.UNVERIFIED, UNLISTED_KEYS, _STALE_DRIVES_MESSAGE, stored.key)
@@ -300,7 +300,7 @@ class ObjectPass:
         """
         state = await self._transfers.attributes.read_state(source, stored)
         step, phase = (
-            compare_states(source, stored, source_state_digest(*state)),
+            plan_tags_and_lock(source, stored, source_state_digest(*state)),
             self._report.phase,
         )
         if step.action is not Action.UPDATE:
@@ -311,7 +311,7 @@ class ObjectPass:
             self._add_report_entry(step, Outcome.UPDATED)
             for now in await stored_versions_of(self._bucket, stored.key):
                 if now.full_id == stored.full_id:
-                    return compare_states(source, now, source_state_digest(*state))
+                    return plan_tags_and_lock(source, now, source_state_digest(*state))
         return step
 
     async def _check_acl(self, version: SourceVersion) -> None:

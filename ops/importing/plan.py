@@ -1,4 +1,4 @@
-"""Decides what to do with the versions of one key. These rules perform no I/O."""
+"""Decides how an import copies, updates or deletes the versions of one key. No I/O."""
 
 from collections.abc import Sequence
 from enum import Enum, auto
@@ -44,15 +44,15 @@ class Action(Enum):
     UPDATE = auto()
     """Give the stored version the source's tags and lock."""
     COMPARE = auto()
-    """Read the source's tags and lock, which its listing lacks, and call `compare_states`."""
+    """Read the source's tags and lock, which its listing lacks, and call `plan_tags_and_lock`."""
     DELETE = auto()
     """Delete the stored version, once the source confirms that it is gone."""
     REPORT = auto()
-    """Report that the stored version is still current, once the source confirms the key is gone."""
+    """Warn that an object is still current in Ostraka, if the source confirms that it is gone."""
     IGNORE = auto()
     """Leave alone a version that exists only in Ostraka."""
     REJECT = auto()
-    """Leave the source's version behind."""
+    """Do not copy the source's version, and report it as left behind."""
 
 
 class Step(NamedTuple):
@@ -61,7 +61,7 @@ class Step(NamedTuple):
     A COPY creates the version at `order`, and its `stored` is an outdated version with the same id.
     `reason` explains a REJECT or REPORT, remarks on a KEEP or IGNORE, or says why a DELETE is
     essential. A destructive step removes what may be the only copy, with no newer data in its
-    place. `source_id` is the mark that a COPY must use.
+    place. `source_id` is the origin that a COPY records.
     """
 
     action: Action
@@ -107,7 +107,7 @@ def plan_key(source: Sequence[SourceVersion], stored: Sequence[StoredVersion]) -
         if order is None:
             steps.append(Step(Action.REJECT, version, reason=_OUT_OF_ORDER_MESSAGE))
         elif version.token in matches:
-            steps.append(_plan_existing(version, matches[version.token]))
+            steps.append(_plan_copied_version(version, matches[version.token]))
         elif (same_id is not None and same_id.token not in removable) or (
             current is not None and order > current.order
         ):
@@ -160,8 +160,8 @@ def plan_current_object(
     return steps
 
 
-def compare_states(version: SourceVersion, stored: StoredVersion, state: bytes) -> Step:
-    """Return the step for a copied version whose tags and lock in the source have this digest."""
+def plan_tags_and_lock(version: SourceVersion, stored: StoredVersion, state: bytes) -> Step:
+    """Decide whether to update a copy's tags and lock. `state` is their digest in the source."""
     if state == stored.state:
         return Step(Action.KEEP, version, stored)
     if stored.is_unchanged_import:
@@ -184,12 +184,12 @@ def is_same_version(version: SourceVersion, stored: StoredVersion) -> bool:
     )
 
 
-def _plan_existing(version: SourceVersion, stored: StoredVersion) -> Step:
+def _plan_copied_version(version: SourceVersion, stored: StoredVersion) -> Step:
     if version.is_marker:
         return Step(Action.KEEP, version, stored)
     if version.headers is None or version.tags is None:
         return Step(Action.COMPARE, version, stored)
-    return compare_states(version, stored, source_state_digest(version.headers, version.tags))
+    return plan_tags_and_lock(version, stored, source_state_digest(version.headers, version.tags))
 
 
 def _assign_version_orders(
@@ -197,7 +197,7 @@ def _assign_version_orders(
     matches: dict[bytes, StoredVersion],
     others: Sequence[StoredVersion],
 ) -> list[int | None]:
-    """Return an increasing order for each version, oldest first, or None if none is free.
+    """Return an increasing sort key for each version, oldest first, or None if none is free.
 
     A stored version keeps its order. A new version's order is its time in nanoseconds, moved as far
     as its neighbours require: times can be equal, and multipart uploads are dated by their start.

@@ -6,7 +6,7 @@ from typing import Final
 
 from ops.importing.setting_rules import QUOTA, digest_of, translate_quota
 from ops.importing.stores import ImportFailure, Store
-from ops.importing.written_settings import WrittenSetting, WrittenSettings
+from ops.importing.written_settings import SettingDigests, WrittenSettings
 
 QUOTA_ADVICE: Final = "Raise the quota in Ostraka, and repeat the import."
 
@@ -23,7 +23,7 @@ async def write_quota(store: Store, bucket: str, size_bytes: int) -> None:
 
 
 class ImportedQuota:
-    """Lifts the quota that an earlier run set, because MinIO lets a bucket exceed its quota.
+    """Suspends an imported quota while copying, because a MinIO bucket may exceed its quota.
 
     If the import is killed before it restores the quota, the next run does that. All methods raise
     ImportFailure.
@@ -48,7 +48,7 @@ class ImportedQuota:
                 quota, is_imported = await self._read()
                 if is_imported:
                     self._written_settings.set(
-                        QUOTA.name, WrittenSetting(digest_of(QUOTA, quota), "")
+                        QUOTA.name, SettingDigests(digest_of(QUOTA, quota), "")
                     )
                     self._lifted = quota
                     await write_quota(self._store, self._bucket, 0)
@@ -57,7 +57,7 @@ class ImportedQuota:
     async def restore(self) -> None:
         if self._lifted and self._written_settings is not None:
             await write_quota(self._store, self._bucket, int(self._lifted))
-            self._written_settings.set(QUOTA.name, WrittenSetting(digest_of(QUOTA, self._lifted)))
+            self._written_settings.set(QUOTA.name, SettingDigests(digest_of(QUOTA, self._lifted)))
 
     async def _read(self) -> tuple[bytes, bool]:
         if self._written_settings is None:

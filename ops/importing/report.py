@@ -18,7 +18,7 @@ _REMEMBERED_ENTRIES_MAX: Final = 10_000
 """The number of failures and notes that are remembered, which bounds memory."""
 _EARLY_WARNINGS_MAX: Final = 10
 _VERSION_COST_BYTES: Final = 256 << 10
-"""The amount of data that takes about as long to copy as the requests for one version."""
+"""The request overhead of copying one version, as an equivalent number of bytes transferred."""
 
 
 class Phase(Enum):
@@ -115,7 +115,7 @@ class Report:
         return sum(counts.deleted for counts in self.buckets.values())
 
     def is_left_behind(self, path: str) -> bool:
-        """Return whether a version of BUCKET/KEY is known to have been reported."""
+        """Return whether a version of BUCKET/KEY is known to have been reported as not imported."""
         return path in self._keys_left_behind
 
     def begin(self, phase: Phase) -> None:
@@ -146,17 +146,17 @@ class Report:
             self._on_entry(entry)
 
     def add_unverifiable_item(self, kind: str, name: str, reason: str) -> None:
-        """Record an unverified item that no ordinary run can check, so that scripts do not fail."""
+        """Report an item that an import normally cannot verify, without failing the command."""
         if self.phase is not Phase.COPY:
             self.add(Entry(kind, name, Outcome.UNVERIFIED, reason))
             self.limits += 1
 
     def tally(self, outcome: Outcome, subject: str, reason: str, key: str) -> None:
-        """Count a version toward a summary entry for its bucket, which `add_tallies` reports."""
+        """Count a version toward a summary entry for its bucket, which `add_summaries` reports."""
         count, reason, first_key = self._tallies.get((outcome, subject), (0, reason, key))
         self._tallies[outcome, subject] = count + 1, reason, min(first_key, key)
 
-    def add_tallies(self, bucket: str) -> None:
+    def add_summaries(self, bucket: str) -> None:
         for (outcome, subject), (count, reason, key) in self._tallies.items():
             scope = f"This concerns {key!r}" + (f" and {count - 1:,} more" if count > 1 else "")
             self.add(

@@ -19,12 +19,12 @@ from ops.importing.destination import BucketFeatures, DestinationChecks
 from ops.importing.endpoints import Endpoint
 from ops.importing.entries import Entry, Outcome
 from ops.importing.listings import BucketPair
-from ops.importing.objects import UNLISTED_KEYS, ObjectPass, count_missing
+from ops.importing.objects import UNLISTED_KEYS, ObjectSync, count_missing
 from ops.importing.pages import list_buckets
 from ops.importing.quotas import QUOTA_ADVICE, ImportedQuota
 from ops.importing.report import CONTENT_ENTRY_KIND, Phase, Report
 from ops.importing.setting_rules import LOCK, SETTINGS_NEEDING_ALL_OBJECTS
-from ops.importing.settings import SettingsPass
+from ops.importing.settings import SettingsSync
 from ops.importing.source.bucket import OBJECT_TAGS, VERSIONS, SourceBucket
 from ops.importing.source.identity import (
     recognize_earlier_imports,
@@ -53,7 +53,7 @@ SKIPPABLE: Final = (
 )
 _BUCKET_ENTRY_KIND: Final = "bucket"
 _ESTIMATE_TOTALS_AFTER_SECONDS: Final = 5.0
-"""A copy that takes longer than this is worth another listing, to estimate the time remaining."""
+"""After copying for this long, an import lists the buckets again to estimate the time remaining."""
 _POSTPONED_MESSAGE: Final = (
     "It is set once the bucket's objects have been copied. Repeat the import."
 )
@@ -105,12 +105,12 @@ async def run_import(options: ImportOptions, report: Report) -> None:
         for phase in (Phase.PLAN,) if options.dry_run else (Phase.COPY, Phase.VERIFY):
             report.begin(phase)
             if IDENTITIES not in options.skipped:
-                await run.process_identities()
-            await run.process_buckets()
+                await run.sync_identities()
+            await run.sync_buckets()
 
 
 class _Import:
-    """The connected stores of one import."""
+    """Runs the phases of one import, and holds its connections to the source and destination."""
 
     def __init__(
         self,
@@ -128,11 +128,13 @@ class _Import:
         self._checks = DestinationChecks(destination, report)
         self._minio_policy: Statements = ()
         self._deletions: dict[str, DeletionGuard] = {}
-        self._throttle = Throttle(options.transfers, options.bytes_per_second, self._count_bytes)
+        self._throttle = Throttle(
+            options.transfers, options.bytes_per_second, self._add_transferred
+        )
         self._written_settings: dict[Path, WrittenSettings] = {}
 
     async def connect(self) -> None:
-        """Establish what both stores are, and what the comparison will cover."""
+        """Connect to both stores, detect their kinds, and decide what the import will cover."""
         options, source, excluded = self._options, self._source, self._report.excluded
         await source.connect()
         await self._destination.connect()
@@ -154,7 +156,7 @@ class _Import:
         elif not source.is_minio:
             excluded.append("buckets that are not listed for this key")
 
-    async def process_identities(self) -> None:
+    async def sync_identities(self) -> None:
         report, file = self._report, self._options.iam_export
         report.progress.subject = IDENTITIES
         is_minio = self._source.is_minio
@@ -172,24 +174,24 @@ class _Import:
             else:
                 report.add(entry)
 
-    async def process_buckets(self) -> None:
+    async def sync_buckets(self) -> None:
         report, wanted = self._report, self._options.buckets
-        listed, existing = await self._list_source(), await list_buckets(self._destination)
+        listed, existing = await self._list_source_buckets(), await list_buckets(self._destination)
         for name in () if wanted else sorted(existing.keys() - listed.keys()):
             reason = "The source does not list it. An import never deletes a bucket."
             report.add(Entry(_BUCKET_ENTRY_KIND, name, Outcome.NOTE, reason))
         buckets = []
         for name in sorted(wanted or listed):
             source_name = wanted.get(name, name)
-            with self._reporting_on_bucket(name):
+            with self._report_bucket_errors(name):
                 buckets.append(
                     await self._open_bucket(name, source_name, listed.get(source_name, ""))
                 )
-        counting = asyncio.create_task(self._count_work(buckets))
+        counting = asyncio.create_task(self._count_remaining(buckets))
         try:
             for bucket in buckets:
-                with self._reporting_on_bucket(bucket.name):
-                    await self._process_bucket(bucket, existing.get(bucket.name))
+                with self._report_bucket_errors(bucket.name):
+                    await self._sync_bucket(bucket, existing.get(bucket.name))
         finally:
             counting.cancel()
         if buckets and self._unlisted.why_incomplete:
@@ -202,15 +204,15 @@ class _Import:
         self._checks.report_missing_space()
 
     @contextlib.contextmanager
-    def _reporting_on_bucket(self, name: str) -> Iterator[None]:
+    def _report_bucket_errors(self, name: str) -> Iterator[None]:
         self._report.progress.subject = name
         try:
             yield
         except ImportFailure as failure:
             self._report.add(Entry(_BUCKET_ENTRY_KIND, name, Outcome.LEFT_BEHIND, str(failure)))
-        self._report.add_tallies(name)
+        self._report.add_summaries(name)
 
-    async def _list_source(self) -> dict[str, str]:
+    async def _list_source_buckets(self) -> dict[str, str]:
         """Return the creation times of the buckets that the source lists, by name."""
         wanted = self._options.buckets
         try:
@@ -267,15 +269,15 @@ class _Import:
             remember_source_ids(bucket, options.state_directory)
         return bucket
 
-    async def _process_bucket(self, bucket: BucketPair, created: str | None) -> None:
-        """Process a bucket. `created` is its creation time in Ostraka, if it exists there."""
+    async def _sync_bucket(self, bucket: BucketPair, created: str | None) -> None:
+        """Plan, copy or verify a bucket. `created` is its creation time in Ostraka, if any."""
         options, report = self._options, self._report
         if created is None:
             created = await self._create_bucket(bucket.name)
             report.add(Entry(_BUCKET_ENTRY_KIND, bucket.name, Outcome.COPIED))
         written = None if created is None else self._written_settings_of(bucket, created)
-        settings = SettingsPass(bucket, self._checks, report, written)
-        objects = await self._process_objects(bucket, await settings.prepare_for_objects(), written)
+        settings = SettingsSync(bucket, self._checks, report, written)
+        objects = await self._sync_objects(bucket, await settings.prepare_for_objects(), written)
         for setting in setting_rules.SETTINGS_AFTER_OBJECTS:
             is_early = objects.is_interrupted and setting in SETTINGS_NEEDING_ALL_OBJECTS
             await settings.run(setting, postponed=_POSTPONED_MESSAGE if is_early else "")
@@ -288,15 +290,15 @@ class _Import:
         if written is not None:
             report.add(Entry(_BUCKET_ENTRY_KIND, bucket.name, Outcome.UNCHANGED))
 
-    async def _process_objects(
+    async def _sync_objects(
         self, bucket: BucketPair, features: BucketFeatures, written: WrittenSettings | None
-    ) -> ObjectPass:
+    ) -> ObjectSync:
         options, report = self._options, self._report
         quota = ImportedQuota(self._destination, bucket.name, written)
         transfers = Transfers(bucket, features, self._checks, quota, self._throttle, report)
         guard = DeletionGuard(is_forbidden=options.no_delete, confirm=options.confirm_deletion)
         guard = self._deletions.setdefault(bucket.name, guard)  # the verification needs the answer
-        objects = ObjectPass(bucket, report, transfers, guard, self._unlisted)
+        objects = ObjectSync(bucket, report, transfers, guard, self._unlisted)
         try:
             await objects.run(options.transfers)
         finally:
@@ -331,10 +333,10 @@ class _Import:
             self._written_settings[file] = WrittenSettings(file)
         return self._written_settings[file]
 
-    def _count_bytes(self, size_bytes: int) -> None:
+    def _add_transferred(self, size_bytes: int) -> None:
         self._report.progress.transferred_bytes += size_bytes
 
-    async def _count_work(self, buckets: list[BucketPair]) -> None:
+    async def _count_remaining(self, buckets: list[BucketPair]) -> None:
         """Count the versions and bytes that remain to be copied, for the progress display."""
         progress = self._report.progress
         if progress.phase is not Phase.COPY:

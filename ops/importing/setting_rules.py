@@ -137,13 +137,13 @@ def decide(source: str, stored: str, written: str, pending: str | None) -> Decis
 
 
 def digest_of(setting: Setting, document: bytes) -> str:
-    """Return a digest of a document's meaning, or "" if it sets nothing. Raises ImportFailure."""
+    """Hash a setting's normalized document. Return "" if it sets nothing. Raises ImportFailure."""
     if not document:
         return ""
     if setting in (POLICY, QUOTA):
         meaning = json.dumps(_parse_json(document), sort_keys=True)
     elif setting is ACL:
-        meaning = "shared" if is_shared(parse_xml(document)) else ""
+        meaning = "shared" if is_acl_shared(parse_xml(document)) else ""
     else:
         meaning = "".join(_canonical_children(parse_xml(document)))
     return sha256(meaning.encode()).hexdigest() if meaning else ""
@@ -152,7 +152,7 @@ def digest_of(setting: Setting, document: bytes) -> str:
 def translate(
     setting: Setting, document: bytes, translate_policy: Callable[[str], str]
 ) -> tuple[bytes, str]:
-    """Return a source's document as Ostraka takes it, and a remark on what it loses.
+    """Convert a source's bucket setting for Ostraka. Return it with a note on anything dropped.
 
     Raises ImportFailure if Ostraka would reject it.
     """
@@ -165,7 +165,7 @@ def translate(
         return translate_quota(document), ""
     root, remark = parse_xml(document), ""
     if setting is VERSIONING:
-        if any(_canonical(each) for each in root if each.tag != "Status"):
+        if any(_canonical_xml(each) for each in root if each.tag != "Status"):
             remark = (
                 "Only its status is copied. Excluded prefixes and MFA delete are not supported."
             )
@@ -185,7 +185,7 @@ def translate(
     return document, remark
 
 
-def is_shared(acl: Element) -> bool:
+def is_acl_shared(acl: Element) -> bool:
     """Return whether an ACL grants anything to others than the owner."""
     owner, grantees = acl.findtext("Owner/ID"), list(acl.iter("Grantee"))
     ids = {each.findtext("ID") or owner for each in grantees} | {owner}
@@ -228,7 +228,7 @@ def _parse_json(document: bytes) -> object:
         raise ImportFailure(f"A document is not valid JSON: {error}.") from None
 
 
-def _canonical(element: Element) -> str:
+def _canonical_xml(element: Element) -> str:
     """Render an element without empty elements, defaults, or an order that has no meaning."""
     if len(element):
         content = "".join(_canonical_children(element))
@@ -242,7 +242,7 @@ def _canonical(element: Element) -> str:
 
 
 def _canonical_children(element: Element) -> list[str]:
-    ordered = [_canonical(each) for each in element if each.tag in _ORDERED_ELEMENTS]
+    ordered = [_canonical_xml(each) for each in element if each.tag in _ORDERED_ELEMENTS]
     return ordered + sorted(
-        _canonical(each) for each in element if each.tag not in _ORDERED_ELEMENTS
+        _canonical_xml(each) for each in element if each.tag not in _ORDERED_ELEMENTS
     )

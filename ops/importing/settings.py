@@ -28,7 +28,7 @@ from ops.importing.setting_rules import (
 )
 from ops.importing.source.bucket import VERSIONS
 from ops.importing.stores import ImportFailure
-from ops.importing.written_settings import WrittenSetting, WrittenSettings
+from ops.importing.written_settings import SettingDigests, WrittenSettings
 
 SETTING_ENTRY_KIND: Final = "bucket setting"
 _NOTED_IF_ONLY_IN_OSTRAKA: Final = (VERSIONING, POLICY, ACL, LIFECYCLE)
@@ -37,7 +37,7 @@ _CONFLICT_MESSAGE: Final = (
 )
 
 
-class SettingsPass:
+class SettingsSync:
     """Compares a bucket's settings in both stores. In the COPY phase it removes the differences.
 
     `written_settings` is None if the bucket does not exist in Ostraka, which happens in a dry run.
@@ -77,11 +77,11 @@ class SettingsPass:
         try:
             await self._run(setting, original, postponed)
             if self._bucket.source.exported is not None and self._report.phase is not Phase.COPY:
-                await self._check_export(setting, original)
+                await self._require_current_export(setting, original)
         except ImportFailure as failure:
             self._add_report_entry(setting, Outcome.LEFT_BEHIND, str(failure))
 
-    async def _check_export(self, setting: Setting, exported: bytes) -> None:
+    async def _require_current_export(self, setting: Setting, exported: bytes) -> None:
         """Raise ImportFailure if the source's setting has changed since the export."""
         try:
             current = await self._bucket.source.read_current(setting)
@@ -132,7 +132,7 @@ class SettingsPass:
             self._report.phase,
             self._written_settings,
         )
-        known = WrittenSetting() if written_settings is None else written_settings.get(setting.name)
+        known = SettingDigests() if written_settings is None else written_settings.get(setting.name)
         if not (source or known.written or known.pending):
             if setting in _NOTED_IF_ONLY_IN_OSTRAKA and await self._is_set(setting):
                 self._add_report_entry(
@@ -157,7 +157,7 @@ class SettingsPass:
                     and written_settings is not None
                     and stored in ("", known.pending)
                 ):
-                    written_settings.set(setting.name, WrittenSetting(stored))
+                    written_settings.set(setting.name, SettingDigests(stored))
                 self._add_report_entry(setting, Outcome.UNCHANGED)
             case Decision.CHANGED_IN_OSTRAKA:
                 self._add_report_entry(
@@ -175,9 +175,9 @@ class SettingsPass:
                 if phase is Phase.PLAN and source:
                     self._planned.add(setting)
                 if phase is Phase.COPY and written_settings is not None:
-                    written_settings.set(setting.name, WrittenSetting(stored, pending=source))
+                    written_settings.set(setting.name, SettingDigests(stored, pending=source))
                     await self._write(setting, document if source else b"")
-                    written_settings.set(setting.name, WrittenSetting(source))
+                    written_settings.set(setting.name, SettingDigests(source))
                 self._add_report_entry(setting, outcome)
 
     async def _write(self, setting: Setting, document: bytes) -> None:

@@ -151,7 +151,7 @@ def s3_client_for(endpoint: Endpoint) -> S3Client:
 
 
 class Store:
-    """A store's S3 port. `name` starts the sentences that report its errors."""
+    """A client for the source or destination S3 store. `name` labels it in error messages."""
 
     def __init__(self, name: str, endpoint: Endpoint, kind: StoreKind = StoreKind.OTHER) -> None:
         self.name = name
@@ -185,7 +185,7 @@ class Store:
         try:
             response = await self._client.request("GET", "")
             if response.status >= 300 and (region := _region_of(response)):
-                self._switch_to(self.endpoint.in_region(region))
+                self._use_endpoint(self.endpoint.in_region(region))
                 response = await self._client.request("GET", "")
         except RemoteRequestError as error:
             raise ImportFailure(f"{self.endpoint.url} cannot be reached: {error}.") from None
@@ -196,10 +196,10 @@ class Store:
                 raise failure
         elif b"ListAllMyBucketsResult" not in response.body:
             raise ImportFailure(f"{self.endpoint.url} is not the S3 port of a store.")
-        self.kind = await self._identify()
+        self.kind = await self._detect_kind()
 
-    async def _identify(self) -> StoreKind:
-        """Recognize the store by responses that proxies pass on and no object can imitate."""
+    async def _detect_kind(self) -> StoreKind:
+        """Detect the kind of server, from responses that pass proxies and no object can imitate."""
         if "XMinioInvalidResourceName" in await self._probe_error_message(
             "", "", [("prefix", "..")]
         ):
@@ -312,7 +312,7 @@ class Store:
     async def read_headers(
         self, bucket: str, key: str, query: Query, headers: Mapping[str, str]
     ) -> dict[str, str]:
-        """Return the headers of a GET. Unlike those of a HEAD, its errors name their cause."""
+        """Return an object's headers using GET, because HEAD errors do not name their cause."""
         return (await self.read_first_bytes(bucket, key, query, headers, 1)).headers
 
     async def admin(self, method: str, path: str, query: Query = (), body: bytes = b"") -> bytes:
@@ -367,16 +367,16 @@ class Store:
         )
 
     async def _renew_keys(self, used: Endpoint) -> bool:
-        """Read the keys again, and return whether they differ from those that a request used."""
+        """Reload the credentials, and return whether they differ from those that a request used."""
         async with self._renewal:
             if self.endpoint == used and used.read_keys is not None:
                 try:
-                    self._switch_to(used.with_keys(await asyncio.to_thread(used.read_keys)))
+                    self._use_endpoint(used.with_keys(await asyncio.to_thread(used.read_keys)))
                 except ConfigError as error:
                     raise ImportStopped(f"The source's keys cannot be renewed: {error}.") from None
         return self.endpoint != used
 
-    def _switch_to(self, endpoint: Endpoint) -> None:
+    def _use_endpoint(self, endpoint: Endpoint) -> None:
         if endpoint != self.endpoint:
             self._client.close()
             self.endpoint, self._client = endpoint, s3_client_for(endpoint)

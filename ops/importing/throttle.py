@@ -18,7 +18,7 @@ class Throttle:
         if bytes_per_second:
             transfers = min(transfers, max(1, bytes_per_second // _BYTES_PER_SECOND_MIN))
         self.streams = asyncio.Semaphore(transfers)
-        """Held while a large body is transferred."""
+        """A semaphore that limits the number of large bodies that are transferred at once."""
         self._bytes_per_second = bytes_per_second
         self._on_bytes = on_bytes
         self._free_at = 0.0

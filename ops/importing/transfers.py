@@ -34,7 +34,7 @@ from ops.importing.plan import WRITTEN_IN_OSTRAKA, Step
 from ops.importing.quotas import QUOTA_ADVICE, ImportedQuota
 from ops.importing.report import Report
 from ops.importing.setting_rules import LOCK
-from ops.importing.source.attributes import AttributeReader, VersionState
+from ops.importing.source.attributes import AttributeReader, TagsAndLock
 from ops.importing.source.listing import is_proved_absent
 from ops.importing.stores import RETRY_DELAYS_SECONDS, ImportFailure
 from ops.importing.throttle import Throttle
@@ -111,12 +111,12 @@ class Transfers:
         self._checks.add_needed_space(version, replaced.size_bytes if replaced else 0)
 
     async def copy(self, version: SourceVersion, step: Step) -> None:
-        """Copy a version or delete marker, and work around the refusals that have a remedy."""
+        """Copy a version or delete marker, retrying with a workaround after known errors."""
         require_valid_version(version, self.features)
         if step.stored is not None and self.features.is_versioned:
             await self.dry_run_copy(version, step.stored)
             await self.delete(step.stored)
-        identity, delays = self._identity_headers(version, step), list(RETRY_DELAYS_SECONDS[:4])
+        identity, delays = self._version_id_headers(version, step), list(RETRY_DELAYS_SECONDS[:4])
         while True:
             try:
                 return await self._copy(version, identity)
@@ -128,7 +128,8 @@ class Transfers:
                 self._report.add(Entry("storage class", missing.name, Outcome.NOTE, reason))
             except ImportFailure as failure:
                 is_altered = (
-                    isinstance(failure, multipart.AlteredData) or failure.code in _DIGEST_ERRORS
+                    isinstance(failure, multipart.SourceDataMismatch)
+                    or failure.code in _DIGEST_ERRORS
                 )
                 if is_altered and not version.accepts_gzip:
                     # GCS and R2 decompress otherwise. It is not the default, since proxies compress.
@@ -142,7 +143,7 @@ class Transfers:
                     raise self._with_clearer_message(failure) from None
 
     async def update(
-        self, stored: StoredVersion, state: VersionState, *, is_rehearsal: bool
+        self, stored: StoredVersion, state: TagsAndLock, *, is_rehearsal: bool
     ) -> None:
         """Give a stored version these tags and this lock."""
         headers, tags = state
@@ -240,7 +241,7 @@ class Transfers:
                 multipart.require_unchanged(response, version)
                 multipart.require_size(response, size_bytes)
                 if "content-length" not in response.headers:
-                    body = multipart.size_checked(body, size_bytes)
+                    body = multipart.iter_checking_size(body, size_bytes)
                 with multipart.detect_missing_storage_class(headers):
                     await bucket.writer(version.key).put(headers, body, size_bytes)
 
@@ -311,7 +312,7 @@ class Transfers:
         version = (("versionId", stored.full_id),)
         await self._bucket.writer(stored.key).put_attribute(attribute, version, body, headers)
 
-    def _identity_headers(self, version: SourceVersion, step: Step) -> dict[str, str]:
+    def _version_id_headers(self, version: SourceVersion, step: Step) -> dict[str, str]:
         order, source_id = step.order, step.source_id or self._bucket.source_id
         version_id = make_version_id(order, version.token) if version.token else b""
         stamp = ReplicaVersionStamp(version_id, version.modified_ms)

@@ -106,7 +106,7 @@ class StoredVersion(NamedTuple):
 
 
 def token_and_order(version_id: str, *, is_ostraka: bool) -> tuple[bytes, int | None]:
-    """Return the `token` and `order` of a source's version id.
+    """Derive a version's id suffix and optional sort key in Ostraka from its id in the source.
 
     UUIDs and Ostraka's ids are kept. Any other id is hashed, so that each run derives the same one.
     """
@@ -164,7 +164,7 @@ def checksum_of(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, str] | N
 def multipart_checksums(
     headers: Mapping[str, str], count: int, *, is_minio: bool
 ) -> list[tuple[ChecksumAlgorithm, str]]:
-    """Return the possible readings of a multipart object's checksum, the likeliest first.
+    """Return the interpretations of a multipart object's checksum, the likeliest first.
 
     Garage marks a composite checksum neither with "-N" nor with its type.
     """

@@ -10,8 +10,8 @@ from pathlib import Path
 import msgspec
 
 
-class WrittenSetting(msgspec.Struct, frozen=True):
-    """The digests of a setting that an import has written, and of one that it is writing."""
+class SettingDigests(msgspec.Struct, frozen=True):
+    """Hashes of one setting's last imported and in-flight values, to detect edits by others."""
 
     written: str = ""
     pending: str | None = None
@@ -24,15 +24,15 @@ class WrittenSettings:
         self.error = ""
         """Why the file could not be written, or ""."""
         self._file = file
-        self._settings: dict[str, WrittenSetting] = {}
+        self._settings: dict[str, SettingDigests] = {}
         # If the file cannot be read, nothing is replaced.
         with contextlib.suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):
-            self._settings = msgspec.json.decode(file.read_bytes(), type=dict[str, WrittenSetting])
+            self._settings = msgspec.json.decode(file.read_bytes(), type=dict[str, SettingDigests])
 
-    def get(self, name: str) -> WrittenSetting:
-        return self._settings.get(name, WrittenSetting())
+    def get(self, name: str) -> SettingDigests:
+        return self._settings.get(name, SettingDigests())
 
-    def set(self, name: str, value: WrittenSetting) -> None:
+    def set(self, name: str, value: SettingDigests) -> None:
         if value == self.get(name):
             return
         self._settings[name] = value

@@ -1,4 +1,4 @@
-"""Checks whether any record still uses a blob, from the envelope of one shard."""
+"""Checks whether any metadata record still uses a blob, given one shard's header (envelope)."""
 
 from enum import Enum
 
@@ -60,7 +60,7 @@ async def _read_blob_usage(
         claimable = await claim(metastore, envelope.group, envelope.owner_key, now_ms=now_ms)
         return BlobUsage.USED if claimable is None else BlobUsage.QUEUED
     if envelope.owner_key.startswith(keys.SNAPSHOT_PARTS):
-        return await _usage_of_part(metastore, envelope)
+        return await _snapshot_part_usage(metastore, envelope)
     if envelope.owner_key.startswith(keys.UPLOADS):
         used = await uploads.blob_in_use(
             metastore,
@@ -74,18 +74,18 @@ async def _read_blob_usage(
     return BlobUsage.USED if claimable is None else BlobUsage.ORPHAN
 
 
-async def _usage_of_part(metastore: Metastore, envelope: ShardEnvelope) -> BlobUsage:
-    claimable = await _part_claim_txn(metastore, envelope)
+async def _snapshot_part_usage(metastore: Metastore, envelope: ShardEnvelope) -> BlobUsage:
+    claimable = await _block_part_commit_txn(metastore, envelope)
     return BlobUsage.USED if claimable is None else BlobUsage.ORPHAN
 
 
 async def claim_snapshot_part(metastore: Metastore, envelope: ShardEnvelope) -> bool:
     """Prevent an orphaned snapshot part from being committed. Return False if it may be in use."""
-    claim = await _part_claim_txn(metastore, envelope)
+    claim = await _block_part_commit_txn(metastore, envelope)
     return claim is not None and (await metastore.txn(claim)).succeeded
 
 
-async def _part_claim_txn(metastore: Metastore, envelope: ShardEnvelope) -> Txn | None:
+async def _block_part_commit_txn(metastore: Metastore, envelope: ShardEnvelope) -> Txn | None:
     """Return a transaction that prevents a snapshot part from being committed, or None.
 
     The transaction modifies the snapshot state, so that the part's commit fails its compare. None

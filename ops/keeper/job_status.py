@@ -131,14 +131,14 @@ class ShardMovesStatus(JobRateStatus):
 
 
 class GarbageStatus(JobRateStatus):
-    """The status of garbage collection. `read_bytes` are kept because downloads still read them."""
+    """The status of garbage collection. `read_bytes` is garbage that downloads are still using."""
 
     pending: int = 0
     read_bytes: int = 0
 
 
 class ReencodingStatus(JobRateStatus):
-    """The re-encoding of objects that were written at reduced width."""
+    """The re-encoding of objects written with fewer data shards because drives were offline."""
 
     pending: int = 0
     done: int = 0
@@ -153,9 +153,9 @@ class SweepStatus(JobRateStatus):
     removed: int = 0
     """Shards deleted, in all passes."""
     corrected: int = 0
-    """Shards that named another owner than the rest of their blob, and were rewritten."""
+    """Shards rewritten because they disagreed with their blob's others on the owning record."""
     disputed: list[str] = []
-    """Blobs whose shards name different owners, with no majority. They are never deleted."""
+    """Blobs that are kept because their shards disagree on the owning record, with no majority."""
     set_aside_blobs: int = 0
     set_aside_bytes: int = 0
     """The space that quarantined blobs take on the drives."""
@@ -302,7 +302,7 @@ class BucketHistoryStatus(JobStatus):
 
 
 class OfflineDrivesStatus(JobStatus):
-    """The status of the job that marks offline drives out. `away` has their seconds offline."""
+    """The status of the job that declares offline drives lost. `away` has their seconds offline."""
 
     away: dict[str, float] = {}
     put_out: int = 0

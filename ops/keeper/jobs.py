@@ -31,7 +31,7 @@ from ops.keeper.progress import ProgressEstimates
 from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
 from ops.keeper.repair.drive_last_seen import LastSeenRecorder
 from ops.keeper.repair.epoch_closing import (
-    EpochClosing,
+    EpochClosingJob,
     cluster_drive_conditions_reader,
     local_drive_conditions_reader,
 )
@@ -93,7 +93,7 @@ class BackgroundJobs:
             refresh_map=clients.topology.refresh,
             may_delete=self._may_delete,
         )
-        self.moves = EpochClosing(
+        self.moves = EpochClosingJob(
             cluster_drive_conditions_reader(clients.membership)
             if clients.machine is None
             else local_drive_conditions_reader(clients.node),
@@ -265,7 +265,7 @@ class BackgroundJobs:
         return self.guard.may_delete
 
     def _guard_with_trusted_metadata(self, work: Step) -> Step:
-        """Wrap a job that deletes, so that it runs only while the metadata can be trusted.
+        """Wrap a job that deletes, so that it pauses while the metadata may be incomplete.
 
         After an unconfirmed rebuild, or with metadata older than the drives, unreferenced shards
         may be an object's only copy. The same holds if the metadata store has lost a key.
@@ -279,28 +279,28 @@ class BackgroundJobs:
 
         return confirmed
 
-    def _are_drives_resting(self) -> bool:
+    def _should_drives_idle(self) -> bool:
         clock, topology = self._clients.clock, self._clients.topology
         return should_let_drives_idle(clock) and topology.is_steady_since(
             clock.monotonic() - STEADY_BEFORE_REST_SECONDS
         )
 
-    def _skip_while_drives_rest(self, work: Step) -> Step:
+    def _skip_while_drives_idle(self, work: Step) -> Step:
         """Wrap a routine job, so that it starts no work in the drives' scheduled idle periods."""
         has_more: bool | None = True
 
         async def step() -> bool | None:
             nonlocal has_more
-            if has_more or not self._are_drives_resting():
+            if has_more or not self._should_drives_idle():
                 has_more = await work()
             return has_more
 
         return step
 
     async def _record_last_seen(self) -> None:
-        await (self.last_seen.poll() if self._are_drives_resting() else self.last_seen.work())
+        await (self.last_seen.poll() if self._should_drives_idle() else self.last_seen.work())
 
-    async def _sweep(self) -> bool | None:
+    async def _sweep_orphans(self) -> bool | None:
         if not await self.sweep.is_due():
             return False
         return await self._guard_with_trusted_metadata(self.sweep.work)()
@@ -313,11 +313,11 @@ class BackgroundJobs:
         await self.guard.refresh()
         return await self.repair.scan.work()
 
-    async def _snapshot(self) -> bool:
-        """Take a snapshot, unless the metadata is outdated and would supersede a newer copy."""
+    async def _snapshot_metadata(self) -> bool:
+        """Snapshot the metadata to the drives, unless they already hold a newer copy."""
         await self.guard.refresh()
         # Under `serve`, every commit writes to the drives.
-        is_resting = self._clients.machine is not None and self._are_drives_resting()
+        is_resting = self._clients.machine is not None and self._should_drives_idle()
         return not self.guard.is_behind and await self.snapshot.work(checkpoints=not is_resting)
 
     def _build_idle_check(
@@ -326,7 +326,7 @@ class BackgroundJobs:
         changes: Sequence[bytes] = (),
         has_work: Callable[[], bool] = lambda: False,
     ) -> Callable[[float], bool]:
-        """Return `Job.is_idle` for a job that gets its work from keys under the prefixes `queues`.
+        """Return the idle check of a job whose work is queued under the key prefixes `queues`.
 
         The job also wakes at `changes` under other prefixes, and if `has_work` in its own memory.
         No job sleeps while a drive or the map needs attention.
@@ -337,7 +337,7 @@ class BackgroundJobs:
         return lambda begun: (
             clients.topology.is_steady_since(begun)
             and not has_work()
-            and watch.is_quiet_since(begun)
+            and watch.is_unchanged_since(begun)
         )
 
     def _is_quarantine_idle(self, begun: float) -> bool:
@@ -347,7 +347,7 @@ class BackgroundJobs:
         )
 
     def jobs(self) -> list[Job]:
-        """Return the jobs. Moves and the census need the shard scan of the same keeper."""
+        """Return the jobs. The "moves" and "census" jobs need this keeper's shard scan."""
         idle_without, scan, ranges = self._build_idle_check, self.repair.scan, self.repair.ranges
         collect_garbage = self._guard_with_trusted_metadata(self.garbage.work)
         is_steady_since = self._clients.topology.is_steady_since
@@ -380,7 +380,7 @@ class BackgroundJobs:
             ),
             Job(
                 "census",
-                self._skip_while_drives_rest(scan.redundancy.work),
+                self._skip_while_drives_idle(scan.redundancy.work),
                 every_seconds=5.0,
                 election=REPAIR,
             ),
@@ -388,20 +388,20 @@ class BackgroundJobs:
             Job("re-encoding", self.reencode.work, 1.0, is_idle=idle_without(keys.REDUCED_WIDTH)),
             Job(
                 "sweep",
-                self._skip_while_drives_rest(self._sweep),
+                self._skip_while_drives_idle(self._sweep_orphans),
                 min(SWEEP_POLL_SECONDS, self.sweep.every_seconds),
                 self.sweep.first_after_seconds,
             ),
             Job(
                 "scrub",
-                self._skip_while_drives_rest(self.scrub.work),
+                self._skip_while_drives_idle(self.scrub.work),
                 self.scrub.every_seconds,
                 first_after_seconds=2.0,
                 drop=self.scrub.close,
             ),
             Job(
                 "snapshot",
-                self._snapshot,
+                self._snapshot_metadata,
                 self.snapshot.pause_seconds,
                 first_after_seconds=self.snapshot.first_after_seconds,
             ),

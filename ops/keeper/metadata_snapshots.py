@@ -79,14 +79,14 @@ then.
 SHUTDOWN_TIMEOUT_SECONDS = 5.0
 """How long a stopping keeper tries to write the last changes."""
 FORCED_SNAPSHOT_WAIT_SECONDS_MAX = 300.0
-"""The cap on the wait between snapshots that are forced by compaction of uncopied changes.
+"""The longest wait between the extra snapshots needed when uncopied changes are compacted away.
 
 The wait is proportional to the size of the last snapshot.
 """
 FORCED_SNAPSHOT_BYTES_PER_SECOND = 1 << 20
 CHECKPOINT_INTERVAL_SECONDS = 30.0
 VERIFY_WAIT_SECONDS = 1.0
-"""How long a step waits for the check that a snapshot has all keys, before it copies changes."""
+"""How long the job waits for a snapshot's completeness check before it goes on copying changes."""
 PAGE_KEYS = 256
 PARTS_PRUNED_PER_STEP = 50
 _FIRST_KEY = b"\x00"
@@ -171,7 +171,7 @@ class SnapshotWriter:
         return status
 
     async def work(self, *, checkpoints: bool = True) -> bool:
-        """Write one part or delete a few old ones. Return True if more is due immediately."""
+        """Write one snapshot part or delete a few old ones. Return whether more is due now."""
         if not checkpoints:
             self._checkpoint_at = self._clock.monotonic()
         try:
@@ -227,7 +227,7 @@ class SnapshotWriter:
             await self._write_changes(state, revision, pending, has_all_keys)
             return True
         if not state.paged:
-            await self._write_page(state, revision, is_stopping=is_stopping)
+            await self._write_key_page(state, revision, is_stopping=is_stopping)
             return True
         if not (has_all_keys or is_stopping):
             return True
@@ -332,7 +332,7 @@ class SnapshotWriter:
     async def _save_checkpoint(
         self, state: SnapshotState, revision: int, pending: _PendingChanges
     ) -> None:
-        """Save that recent revisions had nothing to copy, so compacting them causes no gap."""
+        """Advance the saved position past revisions with nothing to copy, before compaction."""
         now = self._clock.monotonic()
         if pending.changes or now < self._checkpoint_at + CHECKPOINT_INTERVAL_SECONDS:
             return
@@ -461,7 +461,9 @@ class SnapshotWriter:
 
     # -- pages ----------------------------------------------------------------------------------
 
-    async def _write_page(self, state: SnapshotState, revision: int, *, is_stopping: bool) -> None:
+    async def _write_key_page(
+        self, state: SnapshotState, revision: int, *, is_stopping: bool
+    ) -> None:
         """Write the next metadata keys as a snapshot part, throttled unless `is_stopping`."""
         found: list[KeyChange] = []
         cursor, size_bytes, more = state.cursor or _FIRST_KEY, 0, True

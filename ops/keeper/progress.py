@@ -25,7 +25,7 @@ class _JobRateState(msgspec.Struct):
     peak_backlog: float = 0.0
     """The largest backlog since the job last had nothing left."""
 
-    def part(self, left: float | None) -> float | None:
+    def done_fraction(self, left: float | None) -> float | None:
         """Return the completed fraction of the largest backlog, or None if there is no backlog."""
         if not left:
             self.peak_backlog = 0.0
@@ -63,7 +63,7 @@ class ProgressEstimates:
         return JobRateStatus(
             per_second=round(rate, 3),
             left=left,
-            part=pace.part(left),
+            part=pace.done_fraction(left),
             eta_seconds=_eta_seconds(left, rate),
         )
 

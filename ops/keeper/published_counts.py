@@ -12,7 +12,7 @@ Count = UsageRecord | GarbageCountRecord
 
 
 class CountUpdate(NamedTuple):
-    """A count to publish at `key`, replacing the entry `found` that was read there."""
+    """A usage or garbage count to store at `key`, if that key still holds the entry `found`."""
 
     key: bytes
     found: KeyValue | None

@@ -11,11 +11,11 @@ from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import cancel_all
 
 BACKOFF_RANGE_SECONDS: Final = (1.0, 60.0)
-"""The initial and the maximum back-off after a failed round."""
+"""The initial and the maximum back-off after a failed delivery to a target."""
 ROUND_WAIT_SECONDS: Final = 1.0
-"""How long `wait` blocks on running rounds before the job can start others."""
+"""How long `wait` blocks on running deliveries before the job can start others."""
 DETACHED_ROUNDS_MAX: Final = 64
-"""The most slow rounds that may continue alongside later rounds of their targets."""
+"""The most slow delivery batches that may keep running while their targets start later ones."""
 
 
 class _BackoffState(msgspec.Struct):
@@ -33,13 +33,13 @@ class TargetWorkers:
         self._detached: list[tuple[str, asyncio.Task[bool]]] = []
 
     def can_start_round(self, name: str) -> bool:
-        """Return whether the target has no running round and is not backing off."""
+        """Return whether the target has no delivery in progress and is not backing off."""
         pause = self._pauses.get(name)
         is_pausing = pause is not None and self._clock.monotonic() < pause.until
         return name not in self._tasks and not is_pausing
 
     def begin(self, name: str, work: Coroutine[Any, Any, bool]) -> None:
-        """Start a round for the target. `work` returns whether more is ready immediately."""
+        """Start delivering a batch to the target. `work` returns whether more is ready now."""
         self._tasks[name] = asyncio.create_task(work)
 
     def detach(self, name: str) -> bool:
@@ -70,7 +70,7 @@ class TargetWorkers:
         return self._collect_finished_rounds() or bool(self._tasks)
 
     async def close(self) -> None:
-        """Cancel all rounds and wait for them to end. The next leader repeats their work."""
+        """Cancel all deliveries and wait for them to end. The job's next leader repeats them."""
         tasks = (*self._tasks.values(), *(each for _, each in self._detached))
         self._tasks.clear()
         self._detached.clear()

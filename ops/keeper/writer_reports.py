@@ -1,6 +1,6 @@
-"""The reports of the keepers' metadata writers.
+"""Status reports of the keepers' processes that write metadata to PostgreSQL.
 
-They are in etcd, so that they can be read while the records are unavailable.
+They are in etcd, so that they can be read while PostgreSQL is unavailable.
 """
 
 import logging
@@ -34,7 +34,7 @@ class WriterReport(msgspec.Struct, frozen=True, kw_only=True):
     has_foreign_commits: bool = False
     """Whether another cluster is writing to the same database."""
     client_hosts: tuple[str, ...] = ()
-    """The hosts that are connected to the database. Read only while there are foreign commits."""
+    """The hosts connected to the database. Read only while another cluster is writing to it."""
 
     @property
     def is_serving(self) -> bool:

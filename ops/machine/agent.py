@@ -106,13 +106,13 @@ async def run_agent(
     assert settings is not None
     state = StateFile(directory)
     await run_until_first_ends(
-        _reconcile_and_admit(directory, settings, state),
+        _reconcile_and_serve_joins(directory, settings, state),
         maintain_etcd(directory, settings, state),
         stop.wait(),
     )
 
 
-async def _reconcile_and_admit(
+async def _reconcile_and_serve_joins(
     directory: MachineDirectory, settings: MachineSettings, state: StateFile
 ) -> None:
     clock = SystemClock()
@@ -301,7 +301,7 @@ class Agent:
         await self._view.load()
         # Run both concurrently: etcd may reject a change for minutes, and the map for hours.
         done = await gather_all(
-            (self._reconcile_member(own, machines), self._reconcile_drives(machines))
+            (self._reconcile_etcd_member(own, machines), self._reconcile_drives(machines))
         )
         is_busy = not await self._announce_ready() or any(done)
         if not is_busy and machines.keys() <= {node.host for node in self._view.nodes.values()}:
@@ -337,7 +337,7 @@ class Agent:
         )
         if known is not None and known.address not in (record.address, *settings.former_addresses):
             self._state.update(is_name_taken=True)
-            await self._forget_member_if_replaced()
+            await self._stop_etcd_if_replaced()
             raise OperationFailed(
                 f"another machine, at {known.address}, has taken the name {record.name}. To use this one again, stop"
                 f" it, move {self._directory.path} away and run `ostraka up --join TOKEN --name OTHER` with its drives"
@@ -353,7 +353,7 @@ class Agent:
             print_status(f"the cluster now knows {settings.name} at {settings.address}")
         return record
 
-    async def _forget_member_if_replaced(self) -> None:
+    async def _stop_etcd_if_replaced(self) -> None:
         """Stop this machine's etcd member if the machine that has taken its name is running.
 
         A clone's member has the same ID, so the two would disrupt each other. The data is kept.
@@ -377,7 +377,7 @@ class Agent:
 
     # -- etcd -----------------------------------------------------------------------------------
 
-    async def _reconcile_member(
+    async def _reconcile_etcd_member(
         self, own: MachineRecord, machines: dict[str, MachineRecord]
     ) -> bool:
         """Make the next change to this machine's etcd membership, and return whether one was

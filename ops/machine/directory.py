@@ -43,7 +43,7 @@ ETCD_QUOTA_DEFAULT: Final = 8 << 30
 
 
 class StoredDatabase(msgspec.Struct, frozen=True, kw_only=True):
-    """The PostgreSQL database for the records, with everything that a joining machine needs."""
+    """The settings of the PostgreSQL metadata database, as a joining machine needs them."""
 
     url: str
     password: str = ""
@@ -69,7 +69,7 @@ class MachineSettings(msgspec.Struct, frozen=True, kw_only=True):
     admin_port: int = 9001
     cluster_port: int = CLUSTER_PORT_DEFAULT
     machines: int = 0
-    """The number of machines to wait for before the first map. It is 0 on joined machines."""
+    """How many machines must join before the cluster is created. 0 except on the first machine."""
     scheme: str = ""
     etcd_members: int = 3
     grace: float = 600.0
@@ -122,7 +122,7 @@ class MachineState(msgspec.Struct, frozen=True, kw_only=True):
     others: dict[str, str] = {}
     """The addresses of the other machines, by name."""
     goes_on_alone: bool = False
-    """Whether `up --alone` is unfinished. The next start completes it."""
+    """Whether `up --alone` has yet to make this the only etcd member. The next start does so."""
     key_hash: str = ""
     """SHA-256 of the cluster key, recorded once the cluster has accepted the key."""
 

@@ -75,7 +75,7 @@ async def leave_cluster(
         await _drain_drives_and_wait(clients, settings, report)
         leaving = msgspec.structs.replace(own, leaving=True)
         await _mark_leaving(membership, leaving)
-        await _hand_over_member(clients, membership, leaving, directory, settings, report)
+        await _hand_over_etcd(clients, membership, leaving, directory, settings, report)
         directory.mark_left()
         await _await_exit(directory)
         await delete_machine_record(membership, own.name)
@@ -141,7 +141,7 @@ async def _drain(
         await asyncio.sleep(POLL_SECONDS)
 
 
-async def _hand_over_member(
+async def _hand_over_etcd(
     clients: Clients,
     membership: EtcdMetastore,
     own: MachineRecord,

@@ -26,7 +26,7 @@ from placement.rpc.handshake import parse_address
 _UNUSED_HOST: Final = "moved.invalid"
 
 
-class MemberChange(NamedTuple):
+class PeerUrlChange(NamedTuple):
     """A new peer URL for an etcd member. An empty URL means that the member is to be removed."""
 
     member_id: int
@@ -35,7 +35,7 @@ class MemberChange(NamedTuple):
 
 def plan_member_changes(
     settings: MachineSettings, members: Sequence[EtcdMember]
-) -> list[MemberChange]:
+) -> list[PeerUrlChange]:
     """Return the changes that make etcd's member list match this machine's new address."""
     url = settings.etcd_url("etcd peers")
     former = {
@@ -55,9 +55,9 @@ def plan_member_changes(
     return changes
 
 
-def _build_member_change(member: EtcdMember, peer_url: str) -> MemberChange:
+def _build_member_change(member: EtcdMember, peer_url: str) -> PeerUrlChange:
     # Some etcd releases promote a learner whose URL is updated. A removed learner is simply added again.
-    return MemberChange(member.id, "" if member.learner else peer_url)
+    return PeerUrlChange(member.id, "" if member.learner else peer_url)
 
 
 def _with_address(settings: MachineSettings, address: str) -> MachineSettings:

@@ -52,7 +52,7 @@ def check_restart(start: StartPlan, known: MachineSettings) -> None:
     """Validate an existing machine's address and quota. Raises ConfigError, OperationFailed."""
     directory, options, settings = start.directory, start.options, start.settings
     if settings.etcd_quota < known.etcd_quota:
-        _require_data_fits(directory, settings.etcd_quota)
+        _require_etcd_fits_quota(directory, settings.etcd_quota)
     if settings.address == known.address:
         require_own_address(settings)
         return
@@ -67,7 +67,7 @@ def check_restart(start: StartPlan, known: MachineSettings) -> None:
         require_quorum(directory, known)
 
 
-def _require_data_fits(directory: MachineDirectory, quota_bytes: int) -> None:
+def _require_etcd_fits_quota(directory: MachineDirectory, quota_bytes: int) -> None:
     """Reject an etcd quota that the database already exceeds: one full member stops all writes."""
     database = directory.etcd_data / "member" / "snap" / "db"
     size_bytes = database.stat().st_size if database.exists() else 0

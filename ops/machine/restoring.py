@@ -151,7 +151,7 @@ def force_single_member_cluster(
     command = [*etcd_command(directory, settings, state), "--force-new-cluster"]
     had_records: list[bool] = []
     run_with_temporary_etcd(
-        command, lambda: had_records.append(asyncio.run(_reset_cluster_records(directory)))
+        command, lambda: had_records.append(asyncio.run(_reset_machine_records(directory)))
     )
     directory.write_state(msgspec.structs.replace(state, goes_on_alone=False, others={}))
     report(
@@ -162,10 +162,10 @@ def force_single_member_cluster(
         report(DELETION_HELD_MESSAGE)
 
 
-async def _reset_cluster_records(directory: MachineDirectory) -> bool:
-    """Delete the machine records, and return whether etcd holds the records too.
+async def _reset_machine_records(directory: MachineDirectory) -> bool:
+    """Delete the machine records, and return whether etcd also holds the object metadata.
 
-    If it does, suspend shard deletion, because they may be stale.
+    If it does, suspend shard deletion, because that metadata may be stale.
     """
     try:
         async with asyncio.timeout(_ETCD_TIMEOUT_SECONDS):

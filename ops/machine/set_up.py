@@ -115,7 +115,7 @@ def join_cluster(
     return settings
 
 
-def refresh_members(
+def refresh_etcd_members(
     directory: MachineDirectory,
     settings: MachineSettings,
     token_text: str,

@@ -39,7 +39,7 @@ def drive_counts(
     return drives
 
 
-def shard_commits(stats: Mapping[str, Any], counters: MonotonicCounters) -> CommitCounts:
+def shard_commit_counts(stats: Mapping[str, Any], counters: MonotonicCounters) -> CommitCounts:
     return commit_counts(
         "shards", stats["groups"], stats["group_parts"], stats["flush_seconds"], counters
     )

@@ -8,7 +8,7 @@ from ops.keeper.job_status import BucketHistoryStatus
 
 
 def history_metric_families(history: BucketHistoryStatus | None) -> Iterator[Metric]:
-    """Yield nothing without a keeper's report, because zeros would be wrong."""
+    """Yield the bucket history metrics, or nothing (not zeros) if no keeper has reported."""
     if history is None:
         return
     for name, meaning, value in (

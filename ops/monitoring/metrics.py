@@ -115,7 +115,7 @@ def render_store_metrics(counts: StoreCounts) -> bytes:
 
 def render_node_metrics(counts: StoreCounts) -> bytes:
     """Render a node's own metrics. Gateways and keepers report those of the cluster."""
-    return generate_latest(_FixedCollector(_node_families(counts)))
+    return generate_latest(_FixedCollector(_node_metrics(counts)))
 
 
 class _FixedCollector(Collector):
@@ -127,7 +127,7 @@ class _FixedCollector(Collector):
 
 
 class _MetricRows:
-    """Rows of label values, each followed by a number or by an object whose `field` is one.
+    """Builds metrics from rows of label values that end in a number, or in an object with one.
 
     A family has one series for each row, unless that number is None.
     """
@@ -153,11 +153,11 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
     jobs = counts.jobs
     sweep, garbage = jobs.sweep or SweepStatus(), jobs.garbage or GarbageStatus()
     expiry = jobs.lifecycle or LifecycleStatus()
-    yield from _request_families(counts.requests)
-    yield from _drive_families(counts.drives)
+    yield from _request_metrics(counts.requests)
+    yield from _drive_metrics(counts.drives)
     if counts.node:
         yield _drives_by_state_gauge(counts.node, counts.drives)
-    yield from _shard_families(counts.drive_counts)
+    yield from _shard_metrics(counts.drive_counts)
     yield GaugeMetricFamily(
         "ostraka_repairs_pending", "Shards known to be missing.", counts.repairs_pending
     )
@@ -205,33 +205,33 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
         "Bytes of the objects that lifecycle rules moved, since the keeper started.",
         expiry.transitioned_bytes,
     )
-    yield from _scrub_families(jobs.scrub or ScrubStatus())
-    yield from _event_families(jobs.notifications.destinations if jobs.notifications else {})
-    yield from _replication_families(jobs.replication.replicated if jobs.replication else ())
-    yield from _job_rate_families(jobs)
+    yield from _scrub_metrics(jobs.scrub or ScrubStatus())
+    yield from _event_metrics(jobs.notifications.destinations if jobs.notifications else {})
+    yield from _replication_metrics(jobs.replication.replicated if jobs.replication else ())
+    yield from _job_rate_metrics(jobs)
     yield from recovery_metric_families(jobs.repair or RepairStatus(), counts.recovery_speed)
-    yield from _redundancy_families(jobs.repair.stored if jobs.repair else None)
-    yield from _map_families(counts)
-    yield from _bucket_families(counts.buckets)
+    yield from _redundancy_metrics(jobs.repair.stored if jobs.repair else None)
+    yield from _cluster_map_metrics(counts)
+    yield from _bucket_metrics(counts.buckets)
     yield from history_metric_families(jobs.bucket_history)
-    yield from _snapshot_families(jobs.snapshot)
+    yield from _snapshot_metrics(jobs.snapshot)
     if counts.health is not None:
         yield from health_metric_families(counts.health)
         yield slow_drive_family(counts.health, counts.drives)
     yield from canary_metric_families(counts.canary)
     scheme = _MetricRows(["kind"], [("data", counts.data_shards), ("parity", counts.parity_shards)])
     yield scheme.gauge("ostraka_scheme_shards", "k and m of the scheme of new objects.")
-    yield from _commit_families(counts.commits)
-    yield from _metadata_families(counts)
+    yield from _commit_metrics(counts.commits)
+    yield from _metadata_metrics(counts)
     yield from postgres_metric_families(counts.database)
-    yield from _process_families(counts.processes)
+    yield from _process_metrics(counts.processes)
 
 
-def _node_families(counts: StoreCounts) -> Iterator[Metric]:
+def _node_metrics(counts: StoreCounts) -> Iterator[Metric]:
     yield _drives_by_state_gauge(counts.node, counts.drives)
-    yield from _shard_families(counts.drive_counts)
-    yield from _commit_families(counts.commits)
-    yield from _process_families(counts.processes)
+    yield from _shard_metrics(counts.drive_counts)
+    yield from _commit_metrics(counts.commits)
+    yield from _process_metrics(counts.processes)
 
 
 def _drives_by_state_gauge(node: str, drives: Iterable[DriveReport]) -> Metric:
@@ -242,7 +242,7 @@ def _drives_by_state_gauge(node: str, drives: Iterable[DriveReport]) -> Metric:
     return rows.gauge("ostraka_node_drives", "Drives of a node in each state.")
 
 
-def _metadata_families(counts: StoreCounts) -> Iterator[Metric]:
+def _metadata_metrics(counts: StoreCounts) -> Iterator[Metric]:
     reads = counts.metadata_reads
     yield CounterMetricFamily(
         "ostraka_metadata_reads",
@@ -285,14 +285,14 @@ def _metadata_families(counts: StoreCounts) -> Iterator[Metric]:
     )
 
 
-def _commit_families(commits: Iterable[CommitCounts]) -> Iterator[Metric]:
+def _commit_metrics(commits: Iterable[CommitCounts]) -> Iterator[Metric]:
     rows = _MetricRows(["kind"], ((each.kind, each) for each in commits))
     yield rows.counter("ostraka_commits", "Group commits.", "commits")
     yield rows.counter("ostraka_commit_members", "Writes in group commits.", "members")
     yield rows.counter("ostraka_commit_seconds", "Time in group commits.", "seconds")
 
 
-def _bucket_families(buckets: tuple[BucketGauges, ...]) -> Iterator[Metric]:
+def _bucket_metrics(buckets: tuple[BucketGauges, ...]) -> Iterator[Metric]:
     rows = _MetricRows(["bucket"], ((each.bucket, each) for each in buckets))
     yield rows.gauge("ostraka_bucket_objects", "Objects and versions in the bucket.", "objects")
     yield rows.gauge(
@@ -308,7 +308,7 @@ def _bucket_families(buckets: tuple[BucketGauges, ...]) -> Iterator[Metric]:
     )
 
 
-def _scrub_families(scrub: ScrubStatus) -> Iterator[Metric]:
+def _scrub_metrics(scrub: ScrubStatus) -> Iterator[Metric]:
     counters = (
         ("bytes", "bytes", "Bytes of shards that the scrub verified"),
         ("shards", "shards", "Shards that the scrub verified"),
@@ -333,7 +333,7 @@ def _scrub_families(scrub: ScrubStatus) -> Iterator[Metric]:
     )
 
 
-def _event_families(destinations: Mapping[str, DeliveryCounts]) -> Iterator[Metric]:
+def _event_metrics(destinations: Mapping[str, DeliveryCounts]) -> Iterator[Metric]:
     rows = _MetricRows(["destination"], sorted(destinations.items()))
     yield rows.gauge(
         "ostraka_events_waiting", "Event notifications that wait for delivery.", "waiting"
@@ -346,7 +346,7 @@ def _event_families(destinations: Mapping[str, DeliveryCounts]) -> Iterator[Metr
         yield rows.counter(f"ostraka_events_{name}", f"{meaning}, since the keeper started.", name)
 
 
-def _replication_families(replicated: Iterable[ReplicationCounts]) -> Iterator[Metric]:
+def _replication_metrics(replicated: Iterable[ReplicationCounts]) -> Iterator[Metric]:
     ordered = sorted(replicated, key=lambda each: (each.bucket, each.destination))
     rows = _MetricRows(
         ["bucket", "destination"], ((one.bucket, one.destination, one) for one in ordered)
@@ -366,7 +366,7 @@ def _replication_families(replicated: Iterable[ReplicationCounts]) -> Iterator[M
         yield rows.counter(f"ostraka_replication_{name}", meaning, name)
 
 
-def _job_rate_families(jobs: JobStatuses) -> Iterator[Metric]:
+def _job_rate_metrics(jobs: JobStatuses) -> Iterator[Metric]:
     ordered = sorted(jobs.items(), key=lambda item: item[0])
     rated = [(name, job) for name, job in ordered if isinstance(job, JobRateStatus) and job.unit]
     rows = _MetricRows(["duty", "unit"], ((name, job.unit, job) for name, job in rated))
@@ -384,7 +384,7 @@ def _job_rate_families(jobs: JobStatuses) -> Iterator[Metric]:
     )
 
 
-def _redundancy_families(stored: RedundancyCount | None) -> Iterator[Metric]:
+def _redundancy_metrics(stored: RedundancyCount | None) -> Iterator[Metric]:
     """Yield metrics that count blobs by how many drives they can still lose.
 
     There are no series before the first scan, because 0 would be wrong.
@@ -416,7 +416,7 @@ def _redundancy_families(stored: RedundancyCount | None) -> Iterator[Metric]:
     )
 
 
-def _map_families(counts: StoreCounts) -> Iterator[Metric]:
+def _cluster_map_metrics(counts: StoreCounts) -> Iterator[Metric]:
     yield GaugeMetricFamily(
         "ostraka_map_epoch", "Number of the newest cluster map.", counts.map_epoch
     )
@@ -439,7 +439,7 @@ def _map_families(counts: StoreCounts) -> Iterator[Metric]:
     )
 
 
-def _snapshot_families(snapshot: SnapshotStatus | None) -> Iterator[Metric]:
+def _snapshot_metrics(snapshot: SnapshotStatus | None) -> Iterator[Metric]:
     gauges = (
         ("snapshot_age_seconds", "age_seconds", "Age of the copy of the metadata on the drives."),
         (
@@ -466,7 +466,7 @@ def _snapshot_families(snapshot: SnapshotStatus | None) -> Iterator[Metric]:
     )
 
 
-def _request_families(requests: RequestCounts) -> Iterator[Metric]:
+def _request_metrics(requests: RequestCounts) -> Iterator[Metric]:
     operations = sorted(requests.operations.items())
     codes = ((name, *code) for name, each in operations for code in sorted(each.codes.items()))
     yield _MetricRows(["operation", "code"], codes).counter(
@@ -526,7 +526,7 @@ def _request_families(requests: RequestCounts) -> Iterator[Metric]:
     )
 
 
-def _drive_families(drives: Sequence[DriveReport]) -> Iterator[Metric]:
+def _drive_metrics(drives: Sequence[DriveReport]) -> Iterator[Metric]:
     states = ((d.path, one.value, d.condition is one) for d in drives for one in DriveCondition)
     yield _MetricRows(["drive", "state"], states).gauge(
         "ostraka_drive_state", "1 for the state that the drive is in, 0 for the others."
@@ -541,7 +541,7 @@ def _drive_families(drives: Sequence[DriveReport]) -> Iterator[Metric]:
     yield rows.counter("ostraka_drive_errors", "Operations that failed on the drive.", "errors")
 
 
-def _shard_families(counts: Iterable[DriveCounts]) -> Iterator[Metric]:
+def _shard_metrics(counts: Iterable[DriveCounts]) -> Iterator[Metric]:
     labels = ["drive", "operation"]
     operations = CounterMetricFamily(
         "ostraka_shard_operations", "Operations on shards.", labels=labels
@@ -558,7 +558,7 @@ def _shard_families(counts: Iterable[DriveCounts]) -> Iterator[Metric]:
     yield from (operations, seconds, volume)
 
 
-def _process_families(processes: tuple[ProcessResourceUsage, ...]) -> Iterator[Metric]:
+def _process_metrics(processes: tuple[ProcessResourceUsage, ...]) -> Iterator[Metric]:
     rows = _MetricRows(["process"], ((each.name, each) for each in processes))
     yield rows.gauge(
         "ostraka_event_loop_lag_seconds",

@@ -4,10 +4,10 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from ops.monitoring.drive_counts import drive_counts, shard_commits
+from ops.monitoring.drive_counts import drive_counts, shard_commit_counts
 from ops.monitoring.metrics import StoreCounts, render_node_metrics
 from ops.monitoring.process_counters import MonotonicCounters
-from ops.runtime.process_metrics import ProcessWatch
+from ops.runtime.process_metrics import ProcessMonitor
 from storage_node.interface import LOST, DriveReport
 from storage_node.node import Node
 
@@ -19,7 +19,7 @@ class NodeHealth:
     registered.
     """
 
-    def __init__(self, watch: ProcessWatch) -> None:
+    def __init__(self, watch: ProcessMonitor) -> None:
         self.node: Node | None = None
         self.name = ""
         self.settling: Callable[[], Awaitable[str]] | None = None
@@ -38,7 +38,7 @@ class NodeHealth:
         return "no drive of this node can be read: see its log"
 
     async def why_unsettled(self) -> str:
-        """Return why the node is not ready, or why the next node must not be stopped yet."""
+        """Return why the node is not ready, or why a rolling restart must not continue yet."""
         if (reason := await self.why_unready()) or self.settling is None:
             return reason
         return await self.settling()
@@ -50,7 +50,7 @@ class NodeHealth:
             counts.drives = tuple(self._with_node_name(report) for report in self.node.reports())
             stats = self.node.stats()
             counts.drive_counts = tuple(drive_counts(counts.drives, stats, self._grown))
-            counts.commits = (shard_commits(stats, self._grown),)
+            counts.commits = (shard_commit_counts(stats, self._grown),)
         return render_node_metrics(counts)
 
     def _with_node_name(self, report: DriveReport) -> DriveReport:

@@ -5,7 +5,7 @@ import socket
 
 from gateway.http.audit_log import AuditLog
 from ops.admin.api.app import build_admin_app
-from ops.admin.api.root_keys import RememberedRootKeys
+from ops.admin.api.root_keys import RootKeyCache
 from ops.admin.api.routing import BackendReadinessGate
 from ops.admin.api.server import AdminPortServer
 from ops.admin.backend.backend import AdminBackend
@@ -13,7 +13,7 @@ from ops.admin.backend.cluster import ClusterDeployment
 from ops.canary.canary import Canary
 from ops.config.process_settings import ProcessSettings
 from ops.processes.audit import open_audit_log, reopen_on_sighup
-from ops.runtime.process_metrics import ProcessWatch
+from ops.runtime.process_metrics import ProcessMonitor
 from ops.store.clients import Clients
 
 
@@ -25,7 +25,7 @@ class AdminApiPort(AdminPortServer):
 
     def __init__(self, settings: ProcessSettings, listener: socket.socket) -> None:
         self._settings = settings
-        self._watch = ProcessWatch(settings.role).start()
+        self._watch = ProcessMonitor(settings.role).start()
         self._resources = contextlib.AsyncExitStack()
         self.gate = BackendReadinessGate()
         self._audit_log: AuditLog | None = None
@@ -40,7 +40,7 @@ class AdminApiPort(AdminPortServer):
     def admit(self, clients: Clients) -> None:
         """Open the audit log and accept signed requests. `stop` closes `clients`.
 
-        The canary of a process without workers starts when its result is first requested.
+        Without workers, the periodic self-test starts when its result is first requested.
         """
         settings, on_stop = self._settings, self._resources.push_async_callback
         on_stop(clients.close)
@@ -57,7 +57,7 @@ class AdminApiPort(AdminPortServer):
             on_stop(self._audit_log.lines.close)
         reopen_on_sighup(self._audit_log)
         if (settings.cluster and settings.cluster.database) or not clients.uses_single_metastore:
-            self.gate.root_keys = RememberedRootKeys(clients)
+            self.gate.root_keys = RootKeyCache(clients)
             on_stop(self.gate.root_keys.close)
         self.gate.backend = backend
 

@@ -5,7 +5,7 @@ import signal
 import socket
 from collections.abc import Callable
 
-from ops.admin.bucket_history.store_default import DefaultKeepOption
+from ops.admin.bucket_history.store_default import DefaultRetentionOption
 from ops.config.process_settings import ProcessSettings
 from ops.processes.admin_port import AdminApiPort
 from ops.store.clients import connect
@@ -26,7 +26,7 @@ async def run_gateway_admin(
 
     async def connect_and_admit() -> None:
         clients = await connect(settings, buffers=UPLOAD_BUFFER_COUNT)
-        default_keep = DefaultKeepOption(clients, settings.default_keep_seconds)
+        default_keep = DefaultRetentionOption(clients, settings.default_keep_seconds)
         try:
             await default_keep.start()
             port.admit(clients)

@@ -53,10 +53,10 @@ async def create_initial_buckets(
     Every worker does this, so none responds to a health probe before the buckets exist.
     """
     if settings.default_keep_seconds is not None:
-        from ops.admin.bucket_history.store_default import DefaultKeepOption  # slow to import
+        from ops.admin.bucket_history.store_default import DefaultRetentionOption  # slow to import
 
         # The keeper may not have applied the option yet, and these buckets must get its history.
-        default_keep = DefaultKeepOption(clients, settings.default_keep_seconds)
+        default_keep = DefaultRetentionOption(clients, settings.default_keep_seconds)
         await default_keep.start()
         default_keep.stop()
     for bucket in settings.initial_buckets:

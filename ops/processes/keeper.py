@@ -5,17 +5,17 @@ import socket
 from collections.abc import Callable
 from functools import partial
 
-from ops.admin.api.probes import AdminApplication, DeferredApplication
+from ops.admin.api.probes import AdminApplication, LazyAdminApplication
 from ops.admin.api.server import AdminPortServer
 from ops.admin.backend.readiness import why_store_is_unready
 from ops.admin.backend.traffic import WorkerTraffic
-from ops.admin.bucket_history.store_default import DefaultKeepOption
+from ops.admin.bucket_history.store_default import DefaultRetentionOption
 from ops.canary.canary import Canary
 from ops.config.process_settings import ProcessSettings
 from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.runner import Keeper
 from ops.processes.audit import open_audit_log, reopen_on_sighup
-from ops.runtime.process_metrics import ProcessWatch
+from ops.runtime.process_metrics import ProcessMonitor
 from ops.store.clients import connect
 from ops.store.map_store import MapStore
 from ops.store.requested_scheme import apply_scheme
@@ -36,13 +36,13 @@ async def run_keeper(
         await apply_scheme(
             MapStore(clients.metastore), scheme, less_redundancy=settings.less_redundancy
         )
-    default_keep = DefaultKeepOption(clients, settings.default_keep_seconds)
+    default_keep = DefaultRetentionOption(clients, settings.default_keep_seconds)
     await default_keep.start()
     duties = BackgroundJobs(
         clients, encryption=settings.encryption, cpu_pressure=CpuPressureMeter()
     )
     canary = Canary(clients, settings.encryption)
-    watch = ProcessWatch("keeper").start()
+    watch = ProcessMonitor("keeper").start()
     traffic = WorkerTraffic(settings, clients)
     traffic.start()
     audit_log = open_audit_log(settings, clients)
@@ -62,7 +62,7 @@ async def run_keeper(
 
     port = AdminPortServer(
         socket.socket(fileno=settings.admin_fd),
-        DeferredApplication(partial(why_store_is_unready, clients), build_admin_api),
+        LazyAdminApplication(partial(why_store_is_unready, clients), build_admin_api),
         settings.tls_cert,
         settings.tls_key,
         settings.trusted_proxies,

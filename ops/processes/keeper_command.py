@@ -25,10 +25,10 @@ from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import SHUTDOWN_TIMEOUT_SECONDS
 from ops.keeper.repair.absent_drives import OfflineDriveMonitor
 from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
-from ops.keeper.repair.node_runs import NodeRuns
+from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.keeper.repair.ranges.roster import REPAIR, ClusterRoster
 from ops.keeper.repair.repair import RepairCoordination
-from ops.keeper.repair.term_fence import TermFence
+from ops.keeper.repair.term_fence import LeadershipFence
 from ops.keeper.runner import Job, Keeper, Step
 from ops.processes.admin_port import AdminApiPort
 from ops.processes.keeper import UPLOAD_BUFFER_COUNT
@@ -126,12 +126,12 @@ class ClusterJobs:
         )
         membership = clients.member.view
         run = f"{leadership.name}/{clients.randomness.token(4).hex()}"
-        self._fence = TermFence(clients.membership, clients.metastore, REPAIR, run)
+        self._fence = LeadershipFence(clients.membership, clients.metastore, REPAIR, run)
         roles = RepairCoordination(
             ClusterRoster(clients.membership, leadership, run),
             awaited_drives=self.departures.waiting,
             scan_leadership=self._repair_leader_preconditions,
-            node_runs=lambda: NodeRuns.from_records(membership.nodes, membership.drives),
+            node_runs=lambda: NodeProcessIds.from_records(membership.nodes, membership.drives),
         )
         self.duties = BackgroundJobs(clients, roles, encryption, cpu_pressure)
         self.duties.departures_status = self.departures.status
@@ -165,8 +165,8 @@ class ClusterJobs:
     def _may_sleep(self, job: Job, begun: float) -> bool:
         """Return whether a job has no work here, and neither drives nor leaders have changed.
 
-        The machine that takes a leader with it may also silence the watch of the leaders, so its
-        drives count too.
+        Drives are checked too, because the failure of a leader's machine may also stall the etcd
+        watch that would report the change of leader.
         """
         if job.on_every_keeper:
             is_idle = job.is_idle(begun)

@@ -192,7 +192,7 @@ def _storage_settings(
     return msgspec.structs.replace(
         process_settings(config.gateway, "storage", directory.cluster_key),
         directory=str(directory.path),
-        run=_short_run_path(directory),
+        run=_short_socket_directory(directory),
         cluster_id=directory.cluster_id,
         is_new=directory.is_new,
         is_sandbox=config.is_sandbox,
@@ -242,7 +242,7 @@ def _console_child(
     return build_child_for_role("console", settings, (listener,))
 
 
-def _short_run_path(directory: StoreDirectory) -> str:
+def _short_socket_directory(directory: StoreDirectory) -> str:
     # A Unix socket's path is limited to 107 bytes, so a long DIR is reached through /proc.
     path = str(directory.run)
     if len(os.fsencode(path)) <= 80:

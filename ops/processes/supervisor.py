@@ -358,9 +358,7 @@ class Supervisor:
         state.started_at = time.monotonic()
 
     def _descriptors_to_close(self, child: ChildProcessSpec) -> set[int]:
-        """Return the descriptors that `child` must close, or it would keep other children's
-        open.
-        """
+        """Return the file descriptors that only other children need, which `child` must close."""
         states = self._states.values()
         listed = {descriptor for state in states for descriptor in state.child.descriptors}
         pipes = {state.status_fd for state in states if state.status_fd >= 0}

@@ -27,7 +27,7 @@ from gateway.website import WebsiteEndpoint
 from ops.config.process_settings import ProcessSettings
 from ops.processes.audit import open_audit_log, reopen_on_sighup
 from ops.processes.initial_buckets import create_initial_buckets
-from ops.runtime.process_metrics import ProcessWatch
+from ops.runtime.process_metrics import ProcessMonitor
 from ops.runtime.verbs import WorkerVerb
 from ops.store.clients import Clients, build_context, connect
 from placement.rpc.server import Request, RpcServer
@@ -53,7 +53,7 @@ async def run_worker(
         log.info("uploads are hashed with %s", describe_md5_implementation())
     clients = await connect(settings, buffers=UPLOAD_BUFFER_COUNT)
     counts = RequestCounts(instance=clients.randomness.token(8))
-    watch = ProcessWatch(f"worker-{settings.number}").start()
+    watch = ProcessMonitor(f"worker-{settings.number}").start()
     context = build_context(
         clients, settings.encryption, settings.region, any_region=settings.any_region
     )

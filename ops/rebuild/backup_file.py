@@ -22,7 +22,7 @@ from gateway.metadata.snapshots import (
     SnapshotPart,
     decode_changes,
     digest_of,
-    filter_included,
+    drop_excluded_keys,
 )
 from ops.errors import OperationFailed
 from ops.rebuild.embedded.from_drives import check_draft
@@ -154,7 +154,7 @@ class BackupFile:
                 data = self.read(f"parts/{index}")
                 if digest_of(data).hex() != part.digest:
                     raise OperationFailed(f"part {index} of the metadata in the backup is damaged")
-                yield filter_included(decode_changes(data))
+                yield drop_excluded_keys(decode_changes(data))
             records = [bytes.fromhex(part.record) for part in self.manifest.parts]
             yield [(_part_key(record), record) for record in records]
         except (RecordError, ValueError) as error:

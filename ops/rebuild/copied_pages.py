@@ -1,4 +1,4 @@
-"""Reads and compares the pages of a copy of all records, for a migration or a move to PostgreSQL."""
+"""Reads and compares metadata page by page while it is copied to etcd or PostgreSQL."""
 
 from collections.abc import Callable, Iterable
 from itertools import zip_longest
@@ -26,7 +26,7 @@ class CopiedPage(NamedTuple):
 
 
 class CopySource(NamedTuple):
-    """The store that is copied. `select` turns its keys into the records that the copy must hold."""
+    """A metadata store to copy. `select` filters and converts its entries for the destination."""
 
     metastore: Metastore
     select: Callable[[Iterable[KeyValue]], list[KeyValue]]

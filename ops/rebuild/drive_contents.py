@@ -8,7 +8,7 @@ from gateway.domain.storage.ranges import StripeGeometry, split_into_read_steps
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, digest_of
-from gateway.objects.reader import decode_step, has_valid_checksums
+from gateway.objects.reader import decode_stripes, has_valid_checksums
 from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.fragment_binding import shard_checksum_seed
@@ -55,7 +55,7 @@ class FoundParts:
     holders: dict[bytes, list[ShardAddress]] = field(default_factory=dict)
 
     def reachable_from(self, drives: Set[DriveId] | None) -> "FoundParts":
-        """Return the parts with a shard on `drives` (None for all), and their predecessors."""
+        """Return the snapshot parts with a shard on `drives` (None: all) and their predecessors."""
         if drives is None:
             return self
         known = FoundParts()
@@ -229,5 +229,5 @@ async def read_blob(
                 f"only {len(good)} of the {ref.k} shards needed for blob {ref.blob.hex()} are "
                 "readable"
             )
-        parts += decode_step(geometry, ref.m, step, good)
+        parts += decode_stripes(geometry, ref.m, step, good)
     return b"".join(parts)

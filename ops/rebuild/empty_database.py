@@ -1,8 +1,8 @@
 """Prepares an empty PostgreSQL database for a rebuild, or for the restore of a backup.
 
-A metadata writer refuses an empty database once the records have moved, because a wrong URL must
+A metadata writer refuses an empty database once the metadata has moved, because a wrong URL must
 not look like a cluster without objects. The command therefore asks for it, with a key in etcd that
-lasts only while the command waits. The records are then written through the writer, like any others.
+lasts only while the command waits. The metadata is then written through the writer, like any other.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from ops.rebuild.restore import RebuildIdentity
 from ops.store.database_records import has_buckets
 from placement.errors import MetastoreUnavailable, PlacementError
 from placement.membership.leadership import LEASE_SECONDS
-from placement.membership.movable_records import MovableRecords
+from placement.membership.movable_records import MovableMetadata
 from placement.membership.records import (
     CLUSTER,
     LEADERS,
@@ -39,8 +39,8 @@ _LEASE_EXPIRY_WAIT_SECONDS: Final = 1.5 * LEASE_SECONDS
 _EMPTY_DATABASE_REQUEST_KEY: Final = PROGRESS + b"empty-database"
 
 
-async def prepare_records(
-    membership: Metastore, records: MovableRecords, identity: RebuildIdentity
+async def prepare_metastore(
+    membership: Metastore, records: MovableMetadata, identity: RebuildIdentity
 ) -> None:
     """Wait until the metadata store to restore into accepts writes. Raises OperationFailed."""
     if await records.refresh():
@@ -59,16 +59,16 @@ async def prepare_records(
             await membership.lease_revoke(lease)
 
 
-async def wait_for_switch_to_database(membership: Metastore, records: MovableRecords) -> None:
-    """Wait while the keepers of a new etcd switch to their database. Raises OperationFailed."""
+async def wait_for_switch_to_database(membership: Metastore, records: MovableMetadata) -> None:
+    """Wait while keepers switch metadata from a new etcd to PostgreSQL. Raises OperationFailed."""
     if await read_writer_reports(membership) and not await has_buckets(membership):
         await _wait_for_database(membership, records)
 
 
-async def read_requested_records(membership: Metastore) -> list[KeyValue]:
-    """Return the first records of an empty database, or none unless a command is waiting for it.
+async def read_seed_records(membership: Metastore) -> list[KeyValue]:
+    """Return the entries to seed an empty database with, if a rebuild or restore is waiting.
 
-    They identify the cluster, and hold all deletion.
+    They identify the cluster, and pause all deletion of data.
     """
     request, known = await membership.get_many([_EMPTY_DATABASE_REQUEST_KEY, CLUSTER])
     if request is None or known is None:
@@ -86,7 +86,7 @@ async def read_requested_records(membership: Metastore) -> list[KeyValue]:
 
 
 async def _require_idle_keepers(membership: Metastore) -> None:
-    """Refuse if keepers run their jobs, which would act on the incomplete records.
+    """Raise an error if keepers are running jobs, which would act on the incomplete metadata.
 
     A keeper that has started without finding a cluster map runs only its writer. A keeper that was
     killed seems to run its jobs until its lease expires.
@@ -103,7 +103,7 @@ async def _require_idle_keepers(membership: Metastore) -> None:
     )
 
 
-async def _wait_for_database(membership: Metastore, records: MovableRecords) -> None:
+async def _wait_for_database(membership: Metastore, records: MovableMetadata) -> None:
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(WRITER_WAIT_SECONDS):
             while True:

@@ -5,7 +5,7 @@ from gateway.metadata.snapshots import MetadataRebuiltRecord
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
 from ops.rebuild.backup_file import KEY_NAME, BackupFile
-from ops.rebuild.empty_database import prepare_records
+from ops.rebuild.empty_database import prepare_metastore
 from ops.rebuild.restore import (
     RESERVED_KEYS,
     RebuildIdentity,
@@ -21,7 +21,7 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 
 
 async def restore_cluster(backup: BackupFile, settings: ClusterSettings) -> int:
-    """Restore a backup into a cluster's records, and return the number of keys written.
+    """Restore a backup into a cluster's metadata store, and return the number of keys written.
 
     Raises OperationFailed and MetastoreUnavailable.
     """
@@ -30,7 +30,7 @@ async def restore_cluster(backup: BackupFile, settings: ClusterSettings) -> int:
             "the backup was made with another cluster key: pass that key with --cluster-key-file"
         )
     async with cluster_stores(settings, SystemClock(), SystemRandomness()) as (etcd, metastore):
-        await prepare_records(etcd, metastore, _identity_of(backup, settings.cluster_key))
+        await prepare_metastore(etcd, metastore, _identity_of(backup, settings.cluster_key))
         written = await restore_backup_to_metastore(backup, metastore, settings.cluster_key)
         await copy_cluster_record(metastore, etcd)
         return written

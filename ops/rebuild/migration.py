@@ -1,6 +1,6 @@
 """Turns a store on one machine into a cluster, by copying the embedded metadata of `serve`.
 
-The records go to etcd, or to PostgreSQL if keepers with an empty database are already running.
+The metadata goes to etcd, or to PostgreSQL if keepers with an empty database are already running.
 
 The drives are not changed. Each bounded batch also records the progress, so an interrupted copy can
 resume. At the end every key is compared. Only then is `m/current` written, the cluster map pointer
@@ -49,7 +49,7 @@ from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreDenied, MetastoreUnavailable
 from placement.ids import Epoch
 from placement.map_changes import scale_weights_to_capacity
-from placement.membership.movable_records import MovableRecords
+from placement.membership.movable_records import MovableMetadata
 from placement.membership.records import (
     CLUSTER,
     NODES,
@@ -132,7 +132,7 @@ async def migrate(
                 )
                 await _require_unused_database(etcd, target)
                 migration = _Migration(owner, target, directory, domains, clock, report)
-                result = await migration.run(is_database=not target.are_in_etcd)
+                result = await migration.run(is_database=not target.is_in_etcd)
                 await copy_cluster_record(target, etcd)
                 return result
         except MembershipError as error:
@@ -146,7 +146,7 @@ async def cancel_migration(path: Path, settings: ClusterSettings) -> None:
     with _locked_store(path) as directory:
         async with _connect(settings, SystemClock()) as (_, target):
             await _delete_copied_keys(target, directory)
-            if target.are_in_etcd:  # a metadata writer needs the record
+            if target.is_in_etcd:  # a metadata writer needs the record
                 await target.txn(Txn((), (DeleteRange(CLUSTER),)))
         directory.set_stage(MigrationStage.SERVED)
 
@@ -154,8 +154,8 @@ async def cancel_migration(path: Path, settings: ClusterSettings) -> None:
 @asynccontextmanager
 async def _connect(
     settings: ClusterSettings, clock: Clock
-) -> AsyncIterator[tuple[Metastore, MovableRecords]]:
-    """Yield etcd and the records, if etcd responds in time. Raises OperationFailed."""
+) -> AsyncIterator[tuple[Metastore, MovableMetadata]]:
+    """Yield etcd and the target metadata store. Raises OperationFailed if etcd times out."""
     try:
         async with AsyncExitStack() as stack:
             try:
@@ -174,9 +174,9 @@ async def _connect(
         raise _interruption_error(error) from error
 
 
-async def _require_unused_database(etcd: Metastore, records: MovableRecords) -> None:
-    """Refuse a new cluster that nodes have joined, whose identity the migration would replace."""
-    if records.are_in_etcd or await records.get_many([keys.MAP_CURRENT]) != (None,):
+async def _require_unused_database(etcd: Metastore, records: MovableMetadata) -> None:
+    """Reject a target cluster that nodes have joined, as migrating would replace its identity."""
+    if records.is_in_etcd or await records.get_many([keys.MAP_CURRENT]) != (None,):
         return
     if await has_keys(etcd, NODES):
         raise OperationFailed(
@@ -214,7 +214,7 @@ def _locked_store(path: Path) -> Iterator[StoreDirectory]:
         os.close(directory.lock)
 
 
-def _may_lag_drives_log(directory: StoreDirectory, file: Path) -> bool:
+def _may_be_behind_drives(directory: StoreDirectory, file: Path) -> bool:
     """Return whether the drives' log may be ahead of the metadata file, as after a crash."""
     own_log = file.with_name(file.name + "-wal")
     if own_log.exists() and own_log.stat().st_size:
@@ -238,7 +238,7 @@ def _open_metadata(directory: StoreDirectory, clock: Clock) -> SqliteOwner:
             raise OperationFailed(
                 f"drive {drive.path} cannot be used: {describe_outvoted_drive(directory.path)}"
             )
-        if _may_lag_drives_log(directory, file):
+        if _may_be_behind_drives(directory, file):
             raise OperationFailed(
                 f"{directory.path} did not stop cleanly: start `ostraka serve` once, stop it, and "
                 "try again"

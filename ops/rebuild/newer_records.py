@@ -1,4 +1,4 @@
-"""Finds newer objects that their shards cannot restore, in the drives' copy of the metadata.
+"""Searches the drives' metadata snapshot for newer objects that shards alone cannot restore.
 
 A copied or renamed object has no shards of its own, and the shards of a multipart object describe
 only its parts. Only a rebuild from the drives restores them, so an operator who keeps the older
@@ -20,7 +20,7 @@ from gateway.metadata.snapshots import (
 from ops.keeper.batches import chunks
 from ops.rebuild.drive_contents import FoundParts, UnreadableBlob, read_snapshot_part
 from ops.rebuild.newer_shards import CLOCK_SKEW_MARGIN_MS, read_bucket_names
-from ops.rebuild.plan import candidate_plans, parts_of_other_branches
+from ops.rebuild.plan import candidate_plans, diverged_snapshot_parts
 from ops.store.clients import Clients
 from ops.store.metadata_age import MetadataState
 from placement.metastore.interface import OPERATIONS_MAX, Metastore
@@ -56,7 +56,7 @@ class MissingRecord:
 async def find_missing_records(
     clients: Clients, state: MetadataState, found: FoundParts, report: Callable[[str], None]
 ) -> list[MissingRecord]:
-    """Return the objects without shards of their own that the unconfirmed metadata lacks.
+    """Return copied, renamed and multipart objects that only the drives' metadata snapshot has.
 
     Memory use grows with the number of such objects. Raises MetastoreUnavailable.
     """
@@ -72,7 +72,7 @@ async def find_missing_records(
     if (diverged_ms := state.rebuilt.diverged_ms) is not None:
         # After a fork, the newest copy may be that of the metadata's own branch.
         parts = [
-            one for one in parts_of_other_branches(earlier, plan) if one.as_of_ms >= diverged_ms
+            one for one in diverged_snapshot_parts(earlier, plan) if one.as_of_ms >= diverged_ms
         ]
         missing |= await _find_missing_in_snapshot_parts(clients, parts, found, report)
     return list(missing.values())
@@ -103,7 +103,7 @@ async def update_missing_records(
     metastore: Metastore,
     bucket_names: dict[bytes, str],
 ) -> None:
-    """Apply the next changes of the drives' copy to `missing`. Raises RecordError."""
+    """Update the `missing` objects with a batch of snapshot changes. Raises RecordError."""
     candidates = []
     for key, value in dict(changes).items():
         missing.pop(key, None)

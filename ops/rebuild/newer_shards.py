@@ -299,7 +299,7 @@ async def _recover_object(clients: Clients, bucket: BucketEntry, item: Unrecorde
     # Skip the map check: the shards are already stored, and repair moves them to their preferred
     # drives.
     narrow = _has_reduced_width(clients, record.scheme, record.data)
-    stored = StoredBlob(record.data, (), _build_damage_marks(clients, record.data), narrow)
+    stored = StoredBlob(record.data, (), _build_repair_marks(clients, record.data), narrow)
     await clients.metadata.commits.commit(
         bucket, record_key, record, stored=stored, previous=present
     )
@@ -324,7 +324,7 @@ async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedW
     part = msgspec.structs.replace(part, narrow=_has_reduced_width(clients, named, part.data))
     writes = [
         Put(keys.part(upload_id, item.part), encode(part)),
-        *_build_damage_marks(clients, part.data),
+        *_build_repair_marks(clients, part.data),
     ]
     if upload is None:
         begun = UploadRecord(
@@ -349,7 +349,7 @@ async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedW
     return "" if done.succeeded else "another part has the same number, or the part was discarded"
 
 
-def _build_damage_marks(clients: Clients, data: BlobRef) -> tuple[Put, ...]:
+def _build_repair_marks(clients: Clients, data: BlobRef) -> tuple[Put, ...]:
     """Return the writes that request a blob's repair, which was skipped while it had no record."""
     blob, topology = BlobId(data.blob), clients.topology
     slots = {drive.slot for drive in topology.expected_drives(blob, data.k + data.m)}

@@ -61,8 +61,8 @@ def candidate_plans(found: Iterable[SnapshotPart]) -> Iterator[RestorePlan]:
                 yield plan
 
 
-def parts_of_other_branches(found: Iterable[SnapshotPart], plan: RestorePlan) -> list[SnapshotPart]:
-    """Return the parts that do not lead to the end of `plan`, oldest first."""
+def diverged_snapshot_parts(found: Iterable[SnapshotPart], plan: RestorePlan) -> list[SnapshotPart]:
+    """Return the snapshot parts that are not ancestors of the plan's last part, oldest first."""
     by_blob = {part.data.blob: part for part in found}
     own = {part.data.blob for part in _part_chain_ending_at(plan.end, by_blob)}
     return sorted((part for blob, part in by_blob.items() if blob not in own), key=_recency)

@@ -23,7 +23,7 @@ from gateway.metadata.snapshots import (
 )
 from ops.errors import OperationFailed, convert_errors
 from ops.keeper.batches import chunks
-from ops.keeper.gc.orphan_ledger import accept_orphans
+from ops.keeper.gc.orphan_ledger import accept_orphans_put
 from ops.rebuild.drive_contents import (
     FoundParts,
     UnreadableBlob,
@@ -104,7 +104,7 @@ class RebuildResult:
 async def supersede_outdated_metadata(
     metastore: Metastore, identity: RebuildIdentity
 ) -> RebuildIdentity:
-    """Raise the metadata generation above the outdated one that the drives may have seen."""
+    """Increase the metadata's generation number past any outdated one that drives may have seen."""
     state = await read_metadata_state(metastore)
     if state is None or state.rebuilt is None or not state.rebuilt.behind:
         return identity
@@ -256,7 +256,7 @@ async def confirm_rebuild(metastore: Metastore) -> MetadataRebuiltRecord:
     record = decode(MetadataRebuiltRecord, found.value)
     if record.running:
         raise OperationFailed("the rebuild is not finished: run it again")
-    await metastore.txn(Txn((), (DeleteRange(keys.METADATA_REBUILT), accept_orphans())))
+    await metastore.txn(Txn((), (DeleteRange(keys.METADATA_REBUILT), accept_orphans_put())))
     return record
 
 
@@ -317,7 +317,7 @@ async def clear_metadata(metastore: Metastore, kept: Sequence[bytes] = ()) -> No
 async def _apply_restore_plan(
     metastore: Metastore, newest: NewestSnapshot, identity: RebuildIdentity, report: Reporter
 ) -> tuple[int, bytes]:
-    """Write all but the reserved keys. Return the write count and the value of `m/current`."""
+    """Restore all but `RESERVED_KEYS`. Return the write count and the cluster map pointer."""
     reserved: dict[bytes, bytes | None] = {}
     count, plan = 0, newest.plan
     for position, part in enumerate(plan.parts, 1):

@@ -11,7 +11,7 @@ from ops.config.process_settings import ClusterSettings, ProcessSettings, drive_
 from ops.errors import OperationFailed, convert_errors
 from ops.rebuild.embedded.recovery import highest_incarnation, temporary_node
 from ops.rebuild.embedded.survey import StoreSurvey, survey_directory
-from ops.rebuild.empty_database import prepare_records
+from ops.rebuild.empty_database import prepare_metastore
 from ops.rebuild.restore import (
     RebuildIdentity,
     RebuildResult,
@@ -23,7 +23,7 @@ from ops.rebuild.restore import (
 )
 from ops.rebuild.served_node import wait_for_recovery
 from ops.store.clients import Clients, connect, node_client_factory
-from ops.store.cluster_settings import node_tls_context, open_cluster_store, open_records
+from ops.store.cluster_settings import node_tls_context, open_cluster_store, open_metadata_store
 from ops.store.directory import (
     StoreDirectory,
     StoreDirectoryError,
@@ -149,7 +149,7 @@ def next_rebuild_identity(drive: Path, cluster_key: bytes) -> RebuildIdentity:
 async def rebuild_cluster(
     settings: ClusterSettings, drive: Path, drives: int, wait_seconds: float, report: Reporter
 ) -> RebuildResult:
-    """Rebuild a cluster's records from the drives of the nodes that register in etcd.
+    """Rebuild a cluster's metadata from the drives of the nodes that register in etcd.
 
     `drive` is any drive of the cluster, and supplies the cluster id. Raises OperationFailed and
     TimeoutError.
@@ -158,7 +158,7 @@ async def rebuild_cluster(
     clock, randomness = SystemClock(), SystemRandomness()
     with convert_errors(MetastoreUnavailable, to=OperationFailed):
         membership = await open_cluster_store(settings, clock, randomness)
-    metastore = open_records(membership, settings, clock, randomness)
+    metastore = open_metadata_store(membership, settings, clock, randomness)
     view = MembershipView(membership, clock)
     nodes = NodeDirectory(
         view,
@@ -167,7 +167,7 @@ async def rebuild_cluster(
         ),
     )
     try:
-        await prepare_records(membership, metastore, identity)
+        await prepare_metastore(membership, metastore, identity)
         identity = await supersede_outdated_metadata(metastore, identity)
         await mark_rebuild_started(metastore, identity)
         await copy_cluster_record(metastore, membership)

@@ -51,7 +51,7 @@ class ProcessResourceUsage(msgspec.Struct, array_like=True, frozen=True):
     metadata: MetadataStats | None = None
 
 
-class ProcessWatch:
+class ProcessMonitor:
     """Measures the CPU time, memory and event loop lag of the current process."""
 
     def __init__(self, name: str) -> None:
@@ -61,7 +61,7 @@ class ProcessWatch:
         self._expected = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
-    def start(self) -> "ProcessWatch":
+    def start(self) -> "ProcessMonitor":
         """Start sampling the lag of the running event loop, and return self."""
         self._schedule(asyncio.get_running_loop())
         return self

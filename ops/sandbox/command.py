@@ -10,7 +10,7 @@ from functools import partial
 
 from ops.errors import OperationFailed
 from ops.processes.output import print_error
-from ops.sandbox.environment import client_variables, format_exports, unusable_variables
+from ops.sandbox.environment import client_variables, dead_endpoint_variables, format_exports
 from ops.sandbox.guardian import STOP_SIGNALS, Sandbox, SandboxConfig
 from placement.runtime.system_calls import die_with_parent
 
@@ -58,9 +58,9 @@ def run_sandbox(config: SandboxConfig, command: Sequence[str]) -> int:
 
 
 def print_failure_for_eval() -> None:
-    """Print commands that fail, because `eval` ignores the status of the program that it runs."""
+    """Print shell commands that make `eval "$(…)"` fail, since it ignores our exit status."""
     with contextlib.suppress(OperationFailed):  # the first failure has been reported
-        _print(f"{format_exports(unusable_variables(os.environ))}\nunset SANDBOX_PID;\nfalse;")
+        _print(f"{format_exports(dead_endpoint_variables(os.environ))}\nunset SANDBOX_PID;\nfalse;")
 
 
 def _print(text: str) -> None:

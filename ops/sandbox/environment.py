@@ -44,8 +44,8 @@ def client_variables(
     return changes
 
 
-def unusable_variables(environ: Mapping[str, str]) -> dict[str, str | None]:
-    """Return changes after which clients reach no store. Unsetting would make them use AWS."""
+def dead_endpoint_variables(environ: Mapping[str, str]) -> dict[str, str | None]:
+    """Return environment changes that make clients fail. Unset variables would lead them to AWS."""
     invalid = "the sandbox did not start"  # with spaces, so that it is never part of a host name
     return client_variables(environ, invalid, Credentials(invalid, Secret(invalid)), invalid)
 

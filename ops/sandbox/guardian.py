@@ -49,7 +49,7 @@ class SandboxConfig:
 
 
 class Sandbox:
-    """A sandbox, as the command that starts it sees it."""
+    """A handle with which `ostraka sandbox` starts, waits for and stops a throwaway store."""
 
     def __init__(self, config: SandboxConfig) -> None:
         """Start the guardian. The caller must have blocked `STOP_SIGNALS`. Raises OSError."""
@@ -106,7 +106,7 @@ def _become_guardian(config: SandboxConfig, directory: Path, lock: int, urls: in
 
 
 def _release_descriptors(keep: Sequence[int]) -> None:
-    """Close what the caller passed down except standard error, so that no reader waits for it."""
+    """Close inherited descriptors except standard error, so that readers of those pipes see EOF."""
     null = os.open(os.devnull, os.O_RDWR)
     os.dup2(null, 0)
     os.dup2(null, 1)

@@ -27,7 +27,7 @@ from ops.store.metadata_wait import wait_for_metadata
 from ops.store.time.clock import MachineClocks, StoreClock
 from placement.codec import codec_for
 from placement.errors import MetastoreUnavailable
-from placement.membership.movable_records import MovableRecords
+from placement.membership.movable_records import MovableMetadata
 from placement.membership.records import ClusterRecord, NodeRecord
 from placement.membership.view import MembershipView
 from placement.metastore.interface import Metastore
@@ -81,7 +81,7 @@ class Clients(msgspec.Struct, kw_only=True):
     clock: Clock
     randomness: SystemRandomness
     metastore: Metastore
-    """The records: everything except the keys in `placement.membership.records`."""
+    """The store of all metadata except the membership keys of `placement.membership.records`."""
     membership: Metastore
     """The registrations of nodes and drives, leaders and their progress. In a cluster it is etcd."""
     nodes: Mapping[str, NodeInterface]
@@ -102,7 +102,7 @@ class Clients(msgspec.Struct, kw_only=True):
         """Whether metadata and node registrations share a store, as far as this process knows."""
         records = self.metastore
         return records is self.membership or (
-            isinstance(records, MovableRecords) and records.are_in_etcd
+            isinstance(records, MovableMetadata) and records.is_in_etcd
         )
 
     @property
@@ -190,7 +190,7 @@ async def connect_cluster(
     """
     # `serve` does not need to import gRPC
     from ops.store.cluster_settings import node_tls_context
-    from ops.store.database_records import require_current_records
+    from ops.store.database_records import require_no_pending_move
 
     clock, randomness = SystemClock(), SystemRandomness()
     with convert_errors(ConfigError, to=OperationFailed):
@@ -201,7 +201,7 @@ async def connect_cluster(
         await _warn_about_etcd_version(membership)
     if patient and settings.database is not None:
         # Wait before connecting to the nodes, which report every connected gateway as serving.
-        check = partial(require_current_records, membership, metastore, settings.database)
+        check = partial(require_no_pending_move, membership, metastore, settings.database)
         try:
             await wait_for_metadata(check)
         except OperationFailed:
@@ -264,7 +264,7 @@ def _one_node_per_host(view: MembershipView, nodes: NodeDirectory) -> list[NodeI
 async def join_cluster_stores(
     settings: ClusterSettings, clock: SystemClock, randomness: SystemRandomness, *, patient: bool
 ) -> "ClusterStores":
-    """Open a cluster's stores. With `patient`, wait indefinitely. Raises OperationFailed."""
+    """Open etcd and the metadata store, waiting forever if `patient`. Raises OperationFailed."""
     from ops.store.cluster_settings import open_cluster
 
     try:

@@ -14,9 +14,9 @@ from ops.config.environment import ETCD_SERVER_NAME, NODE_CA
 from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed, convert_errors
-from ops.store.database_records import DatabaseRecords, open_database
+from ops.store.database_records import ClusterPostgresMetastore, open_database
 from placement.errors import MetastoreDenied, MetastoreUnavailable
-from placement.membership.movable_records import MovableRecords
+from placement.membership.movable_records import MovableMetadata
 from placement.membership.records import (
     CLUSTER,
     ClusterRecord,
@@ -145,7 +145,7 @@ class ClusterStores(NamedTuple):
     """A cluster's membership store (etcd), its metadata store, and etcd's cluster record."""
 
     membership: EtcdMetastore
-    metastore: MovableRecords
+    metastore: MovableMetadata
     record: ClusterRecord
 
     async def close(self) -> None:
@@ -156,34 +156,34 @@ class ClusterStores(NamedTuple):
 async def open_cluster(
     settings: ClusterSettings, clock: Clock, randomness: Randomness, *, cluster_id: bytes = b""
 ) -> ClusterStores:
-    """Join the cluster like `join_etcd`, and return its stores without waiting for the records."""
+    """Join the cluster, and return etcd and the metadata store, which may not be reachable yet."""
     etcd, record = await join_etcd(settings, clock, randomness, cluster_id=cluster_id)
-    return ClusterStores(etcd, open_records(etcd, settings, clock, randomness), record)
+    return ClusterStores(etcd, open_metadata_store(etcd, settings, clock, randomness), record)
 
 
-def open_records(
+def open_metadata_store(
     etcd: EtcdMetastore, settings: ClusterSettings, clock: Clock, randomness: Randomness
-) -> MovableRecords:
+) -> MovableMetadata:
     """Open the cluster's metadata store, in etcd or PostgreSQL. Close it before `etcd`."""
 
     def dial(writer: NodeRecord) -> RpcClient:
         endpoint = node_endpoint(writer, settings.cluster_key, node_tls_context(settings))
         return RpcClient.dial(endpoint, name="records", randomness=randomness)
 
-    def connect() -> DatabaseRecords:
+    def connect() -> ClusterPostgresMetastore:
         database = None if settings.database is None else open_database(settings.database)
-        return DatabaseRecords(etcd, database, dial, clock)
+        return ClusterPostgresMetastore(etcd, database, dial, clock)
 
-    return MovableRecords(etcd, connect, clock)
+    return MovableMetadata(etcd, connect, clock)
 
 
 @asynccontextmanager
 async def cluster_stores(
     settings: ClusterSettings, clock: Clock, randomness: Randomness
-) -> AsyncIterator[tuple[EtcdMetastore, MovableRecords]]:
-    """Wait for etcd. Yield it and the metadata store without joining. Raises MetastoreDenied."""
+) -> AsyncIterator[tuple[EtcdMetastore, MovableMetadata]]:
+    """Yield etcd, once up, and the metadata store, without joining. Raises MetastoreDenied."""
     etcd = await open_cluster_store(settings, clock, randomness)
-    records = open_records(etcd, settings, clock, randomness)
+    records = open_metadata_store(etcd, settings, clock, randomness)
     try:
         yield etcd, records
     finally:

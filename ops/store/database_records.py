@@ -1,4 +1,4 @@
-"""The client of a cluster's records in PostgreSQL, which follows the active metadata writer."""
+"""The client of a cluster's metadata in PostgreSQL, which follows the active metadata writer."""
 
 import logging
 from collections.abc import Callable
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from gateway.metadata import keys
 from placement.errors import MetastoreUnavailable, RevisionCompacted
-from placement.membership.movable_records import MovableRecords
+from placement.membership.movable_records import MovableMetadata
 from placement.membership.records import WRITER_ADDRESS_KEY, NodeRecord, decode
 from placement.metastore.interface import KeyValue, Metastore, Range
 from placement.metastore.pages import has_keys
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("ostraka.metadata")
 
 
-class DatabaseRecords(PostgresMetastore):
+class ClusterPostgresMetastore(PostgresMetastore):
     """A `PostgresMetastore` that connects to the writer named in etcd, and closes its database."""
 
     def __init__(
@@ -83,13 +83,13 @@ async def has_buckets(metastore: Metastore) -> bool:
     return await has_keys(metastore, keys.BUCKETS)
 
 
-async def require_current_records(
-    etcd: Metastore, records: MovableRecords, address: DatabaseAddress
+async def require_no_pending_move(
+    etcd: Metastore, records: MovableMetadata, address: DatabaseAddress
 ) -> None:
-    """Raise MetastoreUnavailable while the records in etcd are about to be replaced.
+    """Raise MetastoreUnavailable while PostgreSQL is about to replace etcd as the metadata store.
 
     That is so in a cluster without buckets, which moves at once, and if etcd does not know that the
-    database has the records.
+    database has the metadata.
     """
     from placement.metastore.postgres.loading import holds_records
 

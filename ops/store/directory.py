@@ -104,7 +104,7 @@ class StoreDirectory:
     skipped_paths: tuple[str, ...] = ()
     """Paths of removed drives that `--drive` still lists."""
     moved: tuple[DriveSetting, ...] = ()
-    """Drives whose path differs from the one in the marker."""
+    """Drives whose path differs from the one recorded in ostraka.json."""
     is_path_assumed: bool = False
     """True if a missing drive is assumed to have moved like others that have new paths."""
     unresponsive: frozenset[str] = frozenset()
@@ -135,11 +135,11 @@ class StoreDirectory:
 
     @property
     def has_marker(self) -> bool:
-        """Whether the marker file exists. A directory that was just restored has none yet."""
+        """Whether ostraka.json exists. A directory that was just restored has none yet."""
         return (self.path / self.stage.value).exists()
 
     def set_stage(self, stage: MigrationStage) -> None:
-        """Durably rename the marker file to the name for `stage`."""
+        """Record the migration stage durably, by renaming the store's marker file."""
         for earlier in MigrationStage:
             if earlier is not stage and (self.path / earlier.value).exists():
                 (self.path / earlier.value).rename(self.path / stage.value)
@@ -285,7 +285,7 @@ def _restore_marker(
     last_check: DriveCountCheck,
     given_key: bytes | None,
 ) -> StoreDirectory | None:
-    """Reconstruct a lost marker from the drives' identities. Return None if there are no drives.
+    """Rebuild a lost ostraka.json from the drives' identities. Return None if there are no drives.
 
     Raises StoreDirectoryError and DriveMismatch.
     """
@@ -468,7 +468,7 @@ def open_for_migration(path: Path) -> StoreDirectory:
 
 
 def lock_store(path: Path) -> tuple[int, bytes | None]:
-    """Lock DIR without reading its key. Return the lock, and the id in an intact marker.
+    """Lock DIR without reading its key. Return the lock, and the cluster id if it is readable.
 
     Raises StoreDirectoryError and OSError.
     """
@@ -525,7 +525,7 @@ def write_marker(directory: StoreDirectory) -> None:
 
 
 def upgrade_marker_format(path: Path) -> None:
-    """Raise the marker's format version, so that older releases do not open the store.
+    """Raise the format version in ostraka.json, so that older releases do not open the store.
 
     Raises StoreDirectoryError and OSError.
     """
@@ -575,7 +575,7 @@ def lock_directory(path: Path) -> int:
 
 
 def _read_marker(path: Path, marker: Path) -> RecordedDrives:
-    """Parse the marker into a drive list. Raises DamagedFileError and StoreDirectoryError."""
+    """Parse ostraka.json into a drive list. Raises DamagedFileError and StoreDirectoryError."""
     content = read_checked_json(marker)
     try:
         newer = int(content["min_reader_version"]) > FORMAT_VERSION

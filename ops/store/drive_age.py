@@ -26,7 +26,7 @@ from placement.metastore.interface import (
 from storage_node.formats.metadata_mark import MetadataMark
 
 RESTORE_REPORT_TTL_SECONDS = 86_400
-"""How long a drive counts as restored. After that, repair is assumed to have caught up."""
+"""How long a drive counts as rolled back. After that, repair is assumed to have caught up."""
 SAMPLED_PARTITIONS_MAX = 4096
 """The number of partitions that are checked. A sample suffices, since they are placed
 independently.
@@ -47,7 +47,7 @@ class RolledBackDriveRecord(Record, frozen=True, kw_only=True):
 
 
 def restored_drives_exceed_parity(cluster: ClusterMap, restored: Set[DriveId]) -> bool:
-    """Return whether some partition has more than m shards on restored drives."""
+    """Return whether a partition has more shards on rolled-back drives than parity shards."""
     if len(restored) <= cluster.scheme.m:
         return False
     placement, scheme = Placement(cluster), cluster.scheme
@@ -81,7 +81,7 @@ async def publish_drive_revisions(
 async def find_restored_drives(
     metastore: Metastore, marks: Mapping[DriveId, MetadataMark]
 ) -> list[DriveId]:
-    """Return the drives that are older than etcd remembers them. Raises MetastoreUnavailable."""
+    """Return drives whose revision is below etcd's record of it. Raises MetastoreUnavailable."""
     recorded = await metastore.get_many([keys.DRIVE_MARKS + drive for drive in marks])
     restored = []
     for (drive, mark), found in zip(marks.items(), recorded, strict=True):
@@ -97,7 +97,7 @@ async def find_restored_drives(
 async def report_restored_drives(
     metastore: Metastore, drives: Set[DriveId], now_ms: int
 ) -> set[DriveId]:
-    """Record restored drives, and return all that any node reported recently.
+    """Record drives that were rolled back, and return all that any node reported recently.
 
     The write comes first, so of two nodes that start together at least one sees both reports.
     Raises MetastoreUnavailable.

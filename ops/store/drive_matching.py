@@ -15,7 +15,7 @@ from ops.store.drive_probe import DriveDirectoryProbe
 from storage_node.formats.identity import DriveIdentity
 
 SLOTS_MAX = 1 << 16
-"""An upper bound on the slots of `serve`. Drives formatted by a cluster node have higher slots."""
+"""The limit on drive numbers (slots) under `serve`. Cluster nodes' drives have higher ones."""
 
 
 class DriveMismatch(Exception):
@@ -176,7 +176,7 @@ class _DriveSlotMatcher:
         for slot, claimants in claims.items():
             if slot in removed:
                 continue
-            self._require_no_copies(claimants)
+            self._reject_cloned_drives(claimants)
             replaced = {identity.replaces for _, identity in claimants}
             current = [path for path, identity in claimants if identity.drive not in replaced]
             at_recorded_path = [path for path in current if path.slot == slot]
@@ -190,7 +190,9 @@ class _DriveSlotMatcher:
                 slot, (at_recorded_path or current)[0], is_identified=True
             )
 
-    def _require_no_copies(self, claimants: Sequence[tuple[DriveSetting, DriveIdentity]]) -> None:
+    def _reject_cloned_drives(
+        self, claimants: Sequence[tuple[DriveSetting, DriveIdentity]]
+    ) -> None:
         require_distinct_directories([directory.path for directory, _ in claimants], self._probes)
         for (one, first), (other, second) in itertools.combinations(claimants, 2):
             if first.drive == second.drive:

@@ -68,12 +68,12 @@ def _probe(path: str) -> DriveDirectoryProbe:
     with contextlib.suppress(DriveRejected, OSError):
         status = os.stat(path)
         inode = status.st_dev, status.st_ino
-        identity = _read_trusted_identity(path)
+        identity = _read_verified_identity(path)
     return DriveDirectoryProbe(os.path.realpath(path), identity, inode)
 
 
-def _read_trusted_identity(path: str) -> DriveIdentity | None:
-    """Read the identity file, but ignore it if the segments show that it is another drive's."""
+def _read_verified_identity(path: str) -> DriveIdentity | None:
+    """Read a drive's identity file, but ignore it if the data files name another drive."""
     files = OsFileLayer()
     identity = read_identity(files, path)
     if identity is None:

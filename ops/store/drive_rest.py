@@ -1,4 +1,4 @@
-"""Gathers routine work on the drives into the minute after the canary, so that disks spin down."""
+"""Limits routine drive I/O to the minute after each periodic self-test, so disks can spin down."""
 
 import functools
 
@@ -7,7 +7,7 @@ from ops.config.intervals import seconds_from_environment
 from placement.runtime.clock import Clock
 
 CANARY_INTERVAL_SECONDS_MIN = 600.0
-"""The shortest canary interval that lets disks spin down. Below it, no work is postponed."""
+"""The shortest self-test interval that lets disks spin down. Below it, no work is postponed."""
 AWAKE_SECONDS = 60.0
 
 

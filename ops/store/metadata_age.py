@@ -1,7 +1,7 @@
-"""Detects metadata that is older than the drives remember, and puts deletion on hold.
+"""Detects metadata that is older than the revision recorded on the drives, and pauses deletion.
 
-One transaction gives the outdated metadata a new incarnation, which the drives remember from then
-on, and writes `keys.METADATA_REBUILT`, which stops garbage collection and the sweep until an
+One transaction gives the outdated metadata a new generation number, which the drives remember from
+then on, and writes `keys.METADATA_REBUILT`, which stops garbage collection and the sweep until an
 operator confirms.
 """
 
@@ -38,7 +38,7 @@ log = logging.getLogger("ostraka.metadata")
 
 
 class MetadataState(NamedTuple):
-    """The metadata's position and deletion hold at one instant, no earlier than `as_of_ms`."""
+    """The metadata's revision and whether deletion is paused, read at or after `as_of_ms`."""
 
     mark: MetadataMark
     record: ClusterRecord
@@ -49,7 +49,7 @@ class MetadataState(NamedTuple):
 
     @property
     def unchanged(self) -> tuple[Compare, ...]:
-        """The conditions that the incarnation and the deletion hold are still the same."""
+        """Transaction conditions that the metadata generation and deletion pause are unchanged."""
         return (
             key_unchanged_condition(CLUSTER, self.cluster_revision),
             key_unchanged_condition(keys.METADATA_REBUILT, self.rebuilt_revision),
@@ -125,7 +125,7 @@ async def hold_deletion_if_rolled_back(
 
 
 async def hold_deletion(metastore: Metastore) -> None:
-    """Put deletion on hold unconditionally, and begin a new incarnation.
+    """Pause all deletion of data unconditionally, and start a new metadata generation.
 
     Use this when offline drives may remember newer metadata. Raises MetastoreUnavailable.
     """
@@ -145,7 +145,7 @@ async def hold_deletion(metastore: Metastore) -> None:
 async def build_deletion_hold(
     get_many: Callable[[Sequence[bytes]], Awaitable[Sequence[KeyValue | None]]],
 ) -> Txn:
-    """Return the transaction of `hold_deletion`, for a writer whose database has lost commits."""
+    """Return a transaction that pauses deletion, for a writer whose database has lost commits."""
     current = decode_metadata_state(await get_many(STATE_KEYS), revision=0)
     if current is None:
         return Txn()
@@ -153,9 +153,9 @@ async def build_deletion_hold(
 
 
 def build_divergence_hold(current: MetadataState, diverged_ms: int) -> Txn | None:
-    """Return the transaction that holds deletion because changes after `diverged_ms` are missing.
+    """Return a transaction that pauses deletion because changes after `diverged_ms` are lost.
 
-    Return None if the current hold already says so.
+    Return None if deletion is already paused for that reason.
     """
     held, incarnation = current.rebuilt, current.record.incarnation
     if held is None or not held.behind:

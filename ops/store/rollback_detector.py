@@ -1,6 +1,6 @@
 """Compares the drives of a cluster's node with the metadata, in etcd or in PostgreSQL.
 
-The node commits a stamp to a drive's lineage in the metadata, and then copies the lineage to the
+The node commits a marker (stamp) to a per-drive list in the metadata, then copies the list to the
 drive. Nothing else changes that record. Metadata that lacks a drive's newest stamp has therefore
 lost commits, however many others it has taken since and however long the drive was offline.
 """
@@ -35,7 +35,12 @@ from ops.store.metadata_age import (
 )
 from placement.errors import MetastoreUnavailable, PlacementError
 from placement.ids import DriveId
-from placement.metastore.ancestry import DriveLineage, add_stamp, find_divergence_ms, has_lost_stamp
+from placement.metastore.ancestry import (
+    DriveLineage,
+    add_rollback_stamp,
+    find_divergence_ms,
+    is_rolled_back,
+)
 from placement.metastore.interface import (
     KeyValue,
     Metastore,
@@ -77,8 +82,8 @@ class DriveLineageRecord(Record, frozen=True, kw_only=True):
     stamps: DriveLineage
 
 
-class DriveLineages:
-    """Compares and extends the lineages of a node's drives during one run of the node.
+class RollbackStamps:
+    """Detects metadata rollbacks with markers that are written to both the metadata and drives.
 
     The caller fills `on_drives` with what it read from the drives, and writes changes back.
     """
@@ -90,7 +95,7 @@ class DriveLineages:
         self.on_drives: dict[DriveId, DriveLineage] = {}
 
     async def compare(self, drives: Collection[DriveId], *, stamps: bool = False) -> None:
-        """Hold deletion if the metadata lacks a drive's stamp. With `stamps`, commit new ones.
+        """Pause deletion if the metadata lacks a drive's rollback marker. `stamps` adds new ones.
 
         Raises MetastoreUnavailable.
         """
@@ -104,7 +109,7 @@ class DriveLineages:
 
     async def _try_compare(self, drives: Sequence[DriveId], stamps: bool) -> bool:
         """Try once to check the drives for a metadata rollback. Return False on a conflict."""
-        wanted = (*STATE_KEYS, keys.MAP_CURRENT, *map(keys.drive_lineage, drives))
+        wanted = (*STATE_KEYS, keys.MAP_CURRENT, *map(keys.drive_lineage_key, drives))
         results = await self._metastore.read([Range(key) for key in wanted])
         found = [result.kvs[0] if result.kvs else None for result in results]
         state = decode_metadata_state(found[: len(STATE_KEYS)], results[0].revision)
@@ -113,7 +118,7 @@ class DriveLineages:
             return True
         if current_map is None or (state.rebuilt and state.rebuilt.running):
             return True  # a rebuild or a migration may still delete the records
-        recorded = dict(zip(drives, map(_decode_lineage, stored), strict=True))
+        recorded = dict(zip(drives, map(_decode_stamps, stored), strict=True))
         lost = [
             drive for drive in drives if self._needs_deletion_hold(drive, recorded[drive], state)
         ]
@@ -132,15 +137,17 @@ class DriveLineages:
             return True
         incarnation = state.record.incarnation
         stamped = {
-            d: add_stamp(recorded[d], self.on_drives[d], self._run, incarnation, state.as_of_ms)
+            d: add_rollback_stamp(
+                recorded[d], self.on_drives[d], self._run, incarnation, state.as_of_ms
+            )
             for d in drives
         }
         unchanged = (
-            key_unchanged_condition(keys.drive_lineage(drive), kv.mod_revision if kv else 0)
+            key_unchanged_condition(keys.drive_lineage_key(drive), kv.mod_revision if kv else 0)
             for drive, kv in zip(drives, stored, strict=True)
         )
         puts = tuple(
-            Put(keys.drive_lineage(drive), encode(DriveLineageRecord(stamps=lineage)))
+            Put(keys.drive_lineage_key(drive), encode(DriveLineageRecord(stamps=lineage)))
             for drive, lineage in stamped.items()
         )
         result = await self._metastore.txn(Txn((*state.unchanged, *unchanged), puts))
@@ -152,14 +159,14 @@ class DriveLineages:
         self, drive: DriveId, recorded: DriveLineage, state: MetadataState
     ) -> bool:
         on_drive, incarnation = self.on_drives[drive], state.record.incarnation
-        if not has_lost_stamp(recorded, on_drive, incarnation):
+        if not is_rolled_back(recorded, on_drive, incarnation):
             return False
         # A confirmation covers the drives that were being served, but not those that return later.
         is_confirmed = state.rebuilt is None and on_drive[-1].incarnation < incarnation
         return not (is_confirmed and on_drive[-1].run == self._run)
 
 
-def _decode_lineage(stored: KeyValue | None) -> DriveLineage:
+def _decode_stamps(stored: KeyValue | None) -> DriveLineage:
     try:
         return () if stored is None else decode(DriveLineageRecord, stored.value).stamps
     except RecordError as error:
@@ -189,7 +196,7 @@ class RollbackDetector:
         """The drives in use whose stored revision was compared with etcd's, and may now be
         overwritten.
         """
-        self._lineages = DriveLineages(metastore, cluster_id, randomness)
+        self._lineages = RollbackStamps(metastore, cluster_id, randomness)
         self._stamped: dict[DriveId, int] = {}
         """Each drive's shard count at its last stamp, least recent stamp first."""
         self._changed_at = clock.monotonic()
@@ -202,7 +209,7 @@ class RollbackDetector:
         in_use = usable_drives_by_path(self._reports())
         self._checked = {p: drive for p, drive in self._checked.items() if in_use.get(p) == drive}
         read = partial(
-            run_on_drives, self._read_metadata_mark, in_use.keys() - self._checked.keys()
+            run_on_drives, self._read_drive_revision, in_use.keys() - self._checked.keys()
         )
         results = await asyncio.to_thread(read) if in_use != self._checked else {}
         found = {path: result for path, result in results.items() if result is not None}
@@ -220,8 +227,8 @@ class RollbackDetector:
             )
         self._checked |= {path: in_use[path] for path in found}
 
-    def _read_metadata_mark(self, path: str) -> tuple[MetadataMark | None, DriveLineage] | None:
-        """Read a drive's metadata revision. If None (unreadable), retry and never overwrite it."""
+    def _read_drive_revision(self, path: str) -> tuple[MetadataMark | None, DriveLineage] | None:
+        """Read the metadata revision on a drive. None means unreadable: retry, do not overwrite."""
         try:
             return read_mark_and_lineage(OsFileLayer(), path, self._cluster_id)
         except OSError as error:
@@ -262,13 +269,13 @@ class RollbackDetector:
         if current is not None and current.mark.cluster_id == self._cluster_id:
             if not (
                 should_let_drives_idle(self._clock)
-                and await self._is_only_status_newer(current.mark)
+                and await self._has_only_status_changes(current.mark)
             ):
                 self._changed_at = self._clock.monotonic()
             self._newest = current.mark
 
-    async def _is_only_status_newer(self, mark: MetadataMark) -> bool:
-        """Return whether the changes since the last check are all left out of snapshots."""
+    async def _has_only_status_changes(self, mark: MetadataMark) -> bool:
+        """Return whether only keys that snapshots omit have changed since the last check."""
         last = self._newest
         if last is None or last._replace(revision=mark.revision) != mark:
             return False
@@ -290,7 +297,7 @@ class RollbackDetector:
         return should_let_drives_idle(self._clock) and quiet_seconds > 2 * PUBLISH_INTERVAL_SECONDS
 
     def start(self) -> None:
-        """Start a task that runs `check` and updates the drives' marks periodically."""
+        """Start a task that periodically runs `check` and writes the revision to the drives."""
         self._task = start_restarting_task(self._run, self._clock, "checking the metadata's age")
 
     async def _run(self) -> None:
@@ -304,15 +311,17 @@ class RollbackDetector:
                     await self.check()
                     check_at = now + pause_until_tick(now, CHECK_INTERVAL_SECONDS)
                 is_all_due = now >= publish_at and not self._may_leave_drives_idle()
-                await self._stamp_drives(reports, is_all_due=is_all_due)
+                await self._write_rollback_stamps(reports, is_all_due=is_all_due)
                 if is_all_due:
-                    await self._publish_flushed_marks()
+                    await self._publish_flushed_revisions()
                     publish_at = now + PUBLISH_INTERVAL_SECONDS
             if self._newest is not None and not self._may_leave_drives_idle():
                 self._memory.write(self._newest, self._checked, self._lineages.on_drives)
             await self._clock.sleep(pause_until_tick(self._clock.monotonic(), STAMP_SECONDS))
 
-    async def _stamp_drives(self, reports: Sequence[DriveReport], *, is_all_due: bool) -> None:
+    async def _write_rollback_stamps(
+        self, reports: Sequence[DriveReport], *, is_all_due: bool
+    ) -> None:
         """Write rollback markers for new drives and, to limit writes, only one changed drive."""
         contents = {
             report.drive: report.shards
@@ -328,7 +337,7 @@ class RollbackDetector:
             self._stamped.pop(drive, None)
             self._stamped[drive] = contents[drive]
 
-    async def _publish_flushed_marks(self) -> None:
+    async def _publish_flushed_revisions(self) -> None:
         flushed = self._memory.flushed.copy()
         if marks := {drive: flushed[drive] for drive in self._checked.values() if drive in flushed}:
             await publish_drive_revisions(self._metastore, marks)
@@ -342,11 +351,11 @@ class RollbackDetector:
             async with asyncio.timeout(CLOSE_TIMEOUT_SECONDS):
                 await self.check()
                 try:
-                    await self._stamp_drives(self._reports(), is_all_due=True)
+                    await self._write_rollback_stamps(self._reports(), is_all_due=True)
                 finally:
                     if self._newest is not None:
                         lineages = self._lineages.on_drives
                         await asyncio.to_thread(
                             self._memory.finish, self._newest, self._checked, lineages
                         )
-                await self._publish_flushed_marks()
+                await self._publish_flushed_revisions()

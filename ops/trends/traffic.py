@@ -18,7 +18,7 @@ _SERVER_ERROR_CODES: Final = frozenset(code.code for code in ErrorCode if code.s
 
 
 class TrafficSpan(NamedTuple):
-    """A period of traffic trend and its resolution. `letter` identifies it in metadata keys."""
+    """A traffic graph's time range and resolution. `letter` identifies it in metadata keys."""
 
     letter: bytes
     slot_seconds: int
@@ -93,7 +93,7 @@ def _sum_columns(rows: Iterable[Sequence[int]]) -> tuple[int, ...]:
 
 
 def rates_of(span: TrafficSpan, found: Mapping[int, Traffic], now_seconds: float) -> TrafficRates:
-    """Compute a span's rates from its slots, keyed by number. The last slot may be partial."""
+    """Compute traffic rates from the counts of numbered time slots. The last may be partial."""
     end = (
         int(now_seconds - SLOT_WRITE_DELAY_SECONDS)
         // FINEST_SPAN.slot_seconds

@@ -75,17 +75,17 @@ class TrafficLog:
         await cancel_and_wait(self._running)
         with contextlib.suppress(MetastoreUnavailable, TimeoutError):
             async with asyncio.timeout(FINAL_WRITE_TIMEOUT_SECONDS):
-                await self.take()
+                await self.poll_counts()
                 await self.write()
 
     async def _run(self) -> None:
         while True:
-            await self.take()
+            await self.poll_counts()
             slot_seconds = FINEST_SPAN.slot_seconds
             left = slot_seconds - self._clock.now_ns() / 1e9 % slot_seconds
             await self._clock.sleep(min(left, POLL_SECONDS))
             if left <= POLL_SECONDS:
-                await self.take()
+                await self.poll_counts()
                 await self._try_to_write()
 
     async def _try_to_write(self) -> None:
@@ -94,8 +94,8 @@ class TrafficLog:
         except MetastoreUnavailable as error:
             log.debug("writing the traffic trend is postponed: %s", error)
 
-    async def take(self) -> None:
-        """Poll the counts, and add the increase to the slot in which it happened."""
+    async def poll_counts(self) -> None:
+        """Poll the request counts, and buffer the increase under the time slot it happened in."""
         now = sum_request_counts(await self._counts())
         before, self._before = self._before, now
         if before is None or now.requests == before.requests:
@@ -107,7 +107,7 @@ class TrafficLog:
             del self._unwritten[min(self._unwritten)]
 
     async def write(self) -> None:
-        """Add the buffered counts to the stored slots. Raises MetastoreUnavailable."""
+        """Add the buffered request counts to the stored ones. Raises MetastoreUnavailable."""
         for number in sorted(self._unwritten):
             await self._add_to_stored_traffic(
                 number * FINEST_SPAN.slot_seconds, self._unwritten[number]
@@ -138,7 +138,7 @@ class TrafficLog:
 
 
 async def read_traffic(metastore: Metastore, span: TrafficSpan) -> dict[int, Traffic]:
-    """Read a span's stored traffic, by slot number. Raises MetastoreUnavailable."""
+    """Read a time range's request counts, by time slot number. Raises MetastoreUnavailable."""
     prefix = keys.traffic_trend_prefix(span.letter)
     found = await metastore.range(Range(prefix, prefix_end(prefix)))
     return {int.from_bytes(kv.key[len(prefix) :], "big"): _decode_traffic(kv) for kv in found.kvs}
@@ -152,7 +152,7 @@ def _decode_traffic(kv: KeyValue | None) -> Traffic:
 
 
 def _expired_slot_deletions(span: TrafficSpan, number: int) -> tuple[DeleteRange, DeleteRange]:
-    """Return the deletions of expired slots, and of future slots that a wrong clock wrote."""
+    """Return deletes for expired traffic counts, and for future ones that a wrong clock wrote."""
     prefix = keys.traffic_trend_prefix(span.letter)
     oldest, newest = max(number - span.slots, 0), number + span.slots
     return (

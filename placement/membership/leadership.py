@@ -59,7 +59,7 @@ class Leadership:
     @property
     def held(self) -> frozenset[str]:
         """The names of the jobs that this process currently leads."""
-        return frozenset(self._held) if self._is_lease_trusted else frozenset()
+        return frozenset(self._held) if self._is_lease_fresh else frozenset()
 
     def term(self, job: str) -> int:
         """Return an id for this process's current uninterrupted leadership of a job, or `NO_TERM`.
@@ -67,18 +67,18 @@ class Leadership:
         The id is the mod_revision of the job's `leader_key`. If it changes, another process may
         have led in between.
         """
-        return self._held.get(job, NO_TERM) if self._is_lease_trusted else NO_TERM
+        return self._held.get(job, NO_TERM) if self._is_lease_fresh else NO_TERM
 
     def has_stable_leader_since(self, job: str, moment: float) -> bool:
-        """Return whether a job has a leader, and no leader has changed since a call of `leads`.
+        """Return whether a job has a leader, and no leader has changed since `leads` was called.
 
         `moment` is the monotonic time before that call.
         """
         has_leader = job in self._held or job in self._led_by_others
-        return has_leader and self._is_lease_trusted and self._leaders.is_quiet_since(moment)
+        return has_leader and self._is_lease_fresh and self._leaders.is_unchanged_since(moment)
 
     @property
-    def _is_lease_trusted(self) -> bool:
+    def _is_lease_fresh(self) -> bool:
         return self._clock.monotonic() < self._trusted_until
 
     async def leads(self, job: str) -> bool:
@@ -112,7 +112,7 @@ class Leadership:
         return True
 
     async def resign(self, job: str) -> None:
-        """End this process's term as the leader of a job. Raises MetastoreUnavailable."""
+        """Give up this process's leadership of a job. Raises MetastoreUnavailable."""
         if term := self._held.pop(job, NO_TERM):
             key = leader_key(job)
             await self._metastore.txn(
@@ -132,18 +132,18 @@ class Leadership:
             raise MetastoreUnavailable("this process's lease has expired") from error
 
     async def _ensure_lease(self) -> None:
-        if not self._is_lease_trusted:
+        if not self._is_lease_fresh:
             # Renew under a lock. Overwriting a lease that a concurrent call was just granted would
             # let the keys attached to it expire.
             async with self._renewing:
-                if not self._is_lease_trusted:
+                if not self._is_lease_fresh:
                     self._held.clear()
                     self._published.clear()
                     await self._renew_lease()
 
     async def publish(self, job: str, value: bytes) -> None:
         """Publish a job's progress under this process's lease, or raise MetastoreUnavailable."""
-        if not self._is_lease_trusted or self._published.get(job) == (self._lease, value):
+        if not self._is_lease_fresh or self._published.get(job) == (self._lease, value):
             return
         with contextlib.suppress(LeaseNotFound):
             await self._metastore.txn(Txn((), (Put(PROGRESS + job.encode(), value, self._lease),)))

@@ -1,4 +1,4 @@
-"""Where a cluster's records are. The key `m/metadata` in etcd says so, and absent means etcd."""
+"""Tells whether a cluster's metadata is in etcd (the default) or PostgreSQL, from `m/metadata`."""
 
 from enum import StrEnum
 from typing import NamedTuple
@@ -33,13 +33,13 @@ class MovePhase(StrEnum):
     ANNOUNCED = "announced"
     """The metadata may switch to PostgreSQL once `LOCATION_TTL_SECONDS` have passed."""
     SWITCHED = "switched"
-    """etcd no longer has the records. The database is receiving its last changes."""
+    """The metadata has left etcd. PostgreSQL is receiving its last changes."""
     MOVED = "moved"
-    """The database is started, and the old records may be deleted from etcd."""
+    """PostgreSQL serves the metadata, and the old copy may be deleted from etcd."""
 
 
-class LocationRecord(MembershipRecord, frozen=True, kw_only=True):
-    """The state of a move. `move_id` tells its partial copy from that of a canceled move."""
+class MetadataMoveRecord(MembershipRecord, frozen=True, kw_only=True):
+    """The state of a metadata move to PostgreSQL. `move_id` tells it from canceled moves."""
 
     phase: MovePhase
     move_id: bytes
@@ -50,9 +50,9 @@ class LocationRecord(MembershipRecord, frozen=True, kw_only=True):
 
 
 class Location(NamedTuple):
-    """The location record, which is None if no move was requested, and its mod_revision."""
+    """The state of the metadata's move to PostgreSQL (None if unrequested), and its revision."""
 
-    record: LocationRecord | None
+    record: MetadataMoveRecord | None
     revision: int
 
     @property
@@ -61,7 +61,7 @@ class Location(NamedTuple):
 
     @property
     def switch_revision(self) -> int | None:
-        """The first revision of etcd whose changes may be lost, or None before the switch."""
+        """The first etcd revision that PostgreSQL may lack, or None before the switch to it."""
         if self.record is not None and self.record.phase is MovePhase.MOVED:
             return self.record.switch_revision
         return self.revision if self.phase is MovePhase.SWITCHED else None
@@ -73,14 +73,14 @@ async def read_location(membership: Metastore) -> Location:
     if stored is None:
         return Location(None, 0)
     try:
-        return Location(decode(LocationRecord, stored.value), stored.mod_revision)
+        return Location(decode(MetadataMoveRecord, stored.value), stored.mod_revision)
     except MembershipError as error:
         raise MetadataFormatTooNew(f"the location of the records is unknown: {error}") from error
 
 
 async def request_move(membership: Metastore, randomness: Randomness) -> None:
     """Request the metadata's move to PostgreSQL, at most once. Raises MetastoreUnavailable."""
-    record = LocationRecord(phase=MovePhase.REQUESTED, move_id=randomness.token(16))
+    record = MetadataMoveRecord(phase=MovePhase.REQUESTED, move_id=randomness.token(16))
     await membership.txn(
         Txn((absent(METADATA_LOCATION_KEY),), (Put(METADATA_LOCATION_KEY, encode(record)),))
     )

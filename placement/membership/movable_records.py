@@ -1,4 +1,4 @@
-"""The `Metastore` of a cluster's records, which follows them from etcd to a database.
+"""A `Metastore` that keeps working while a cluster's metadata moves from etcd to PostgreSQL.
 
 etcd keeps answering after the records have moved, so each of its results must be shown to predate
 the switch. The switch is announced `LOCATION_TTL_SECONDS` ahead. A result is therefore valid if it arrives
@@ -55,18 +55,18 @@ _log = logging.getLogger("ostraka.metadata")
 T = TypeVar("T")
 
 
-class RecordStore(Metastore, ReplicatedMetastore, Protocol):
-    """A store that can hold a cluster's records."""
+class ClusterMetastore(Metastore, ReplicatedMetastore, Protocol):
+    """A store that can hold a cluster's object metadata: etcd or PostgreSQL."""
 
 
-class MovableRecords:
-    """A cluster's records, in etcd or in the store that `open_database` returns after the move.
+class MovableMetadata:
+    """Sends metadata requests to etcd, or to PostgreSQL (`open_database`) once it has moved.
 
     The caller remains responsible for closing etcd.
     """
 
     def __init__(
-        self, etcd: RecordStore, open_database: Callable[[], RecordStore], clock: Clock
+        self, etcd: ClusterMetastore, open_database: Callable[[], ClusterMetastore], clock: Clock
     ) -> None:
         self._etcd = etcd
         self._open_database = open_database
@@ -78,19 +78,19 @@ class MovableRecords:
         self._phase: MovePhase | None = None
         self._has_read_location = False
         self._switch_revision: int | None = None
-        self._database: RecordStore | None = None
+        self._database: ClusterMetastore | None = None
         self._is_database_open = asyncio.Event()
         self._waiting_watches: dict[asyncio.Timeout, None] = {}
         """The timeouts with which watches wait for etcd. The switch makes them expire."""
         self._task = start_restarting_task(self._poll, clock, "following the records' location")
 
     @property
-    def are_in_etcd(self) -> bool:
-        """Whether the records were in etcd when their location was last read."""
+    def is_in_etcd(self) -> bool:
+        """Whether the metadata was still in etcd, rather than PostgreSQL, at the last check."""
         return self._switch_revision is None
 
     async def refresh(self) -> bool:
-        """Read the location now, and return `are_in_etcd`. Raises MetastoreUnavailable."""
+        """Check now whether the metadata is still in etcd. Raises MetastoreUnavailable."""
         sent_at = self._refreshed_at = self._monotonic()
         location = await read_location(self._etcd)
         self._has_read_location, self._phase = True, location.phase
@@ -141,8 +141,8 @@ class MovableRecords:
     async def txn(self, txn: Txn) -> TxnResult:
         """Apply a transaction.
 
-        If etcd applied it after the switch, the outcome is unknown: the database takes over etcd's
-        state at some revision from the switch on, which may include the transaction.
+        If etcd applied it after the switch to PostgreSQL, the outcome is unknown: PostgreSQL copies
+        etcd's state at some revision from the switch on, which may include the transaction.
         """
         if not self._has_read_location:
             await self.refresh()
@@ -167,7 +167,7 @@ class MovableRecords:
         start_revision: int = 0,
         previous: bool = False,
     ) -> AsyncIterator[WatchBatch]:
-        """Yield the changes of a range. The switch ends the watch with MetastoreUnavailable."""
+        """Yield a range's changes. The switch to PostgreSQL raises MetastoreUnavailable."""
         if not self._has_read_location:
             await self.refresh()
         is_on_etcd = self._switch_revision is None
@@ -179,7 +179,7 @@ class MovableRecords:
             ):
                 yield batch
 
-    async def _call(self, call: Callable[[RecordStore], Awaitable[T]]) -> T:
+    async def _call(self, call: Callable[[ClusterMetastore], Awaitable[T]]) -> T:
         """Call the current store, and repeat on PostgreSQL if the metadata moved meanwhile."""
         if self._switch_revision is None:
             try:
@@ -227,7 +227,7 @@ class MovableRecords:
                     return batch
         raise MetastoreUnavailable("the records have moved to PostgreSQL")
 
-    async def _wait_for_database(self) -> RecordStore:
+    async def _wait_for_database(self) -> ClusterMetastore:
         if self._database is None:
             await require_task()
             await wait_at_most(SWITCH_WAIT_SECONDS, self._is_database_open.wait())
@@ -248,7 +248,7 @@ class MovableRecords:
                     polled_at = began
             except MetastoreUnavailable as error:
                 _log.debug("the location of the records cannot be read: %s", error)
-            is_switching = self._phase is MovePhase.ANNOUNCED or not self.are_in_etcd
+            is_switching = self._phase is MovePhase.ANNOUNCED or not self.is_in_etcd
             seconds = SWITCH_POLL_SECONDS if is_switching else POLL_SECONDS
             await self._clock.sleep(pause_until_tick(self._monotonic(), seconds))
         await asyncio.Future()  # the records never move back

@@ -64,7 +64,7 @@ MEMBERSHIP_PREFIXES = (
     METADATA_LOCATION_KEY,
     LOG_POSITION_KEY,
 )
-"""The keys that belong to the membership store alone."""
+"""The prefixes of the keys that stay in etcd even if the object metadata moves to PostgreSQL."""
 VERSION = 1
 _KEY_CHECK = b"ostraka cluster key check"
 

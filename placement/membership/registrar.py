@@ -49,7 +49,7 @@ from placement.runtime.supervised_tasks import cancel_and_wait, wait_at_most
 
 LEASE_SECONDS = 10
 CONFLICT_REPORT_SECONDS = 15.0
-"""How long a node waits for its name before it reports that. A dead owner's lease ends sooner."""
+"""How long a node waits for a name in use before it reports a conflict. Dead leases end sooner."""
 _CONFLICT_POLL_SECONDS = 0.5
 _log = logging.getLogger("ostraka.membership")
 
@@ -113,7 +113,7 @@ class NodeRegistrar:
                 await self._renew_lease_and_records()
             except NameTaken as error:
                 if self._clock.monotonic() >= report_at:
-                    await self._publish_conflict(error.conflict)
+                    await self._publish_name_conflict(error.conflict)
                 await self._clock.sleep(_CONFLICT_POLL_SECONDS)
                 self._changed.set()
         if self._is_conflict_published:
@@ -136,7 +136,7 @@ class NodeRegistrar:
                 await self._metastore.lease_revoke(self._lease)
         self.failed.cancel()
 
-    async def take_turn_to_stop(self) -> bool:
+    async def acquire_stop_lock(self) -> bool:
         """Become or remain the only node that is about to stop, or return False if another one is.
 
         The turn ends with the node's lease. Raise MetastoreUnavailable.
@@ -149,8 +149,8 @@ class NodeRegistrar:
         except LeaseNotFound:
             return False
 
-    async def give_up_turn_to_stop(self) -> None:
-        """Let another node stop first. Raise MetastoreUnavailable."""
+    async def release_stop_lock(self) -> None:
+        """Release the lock that lets only one node stop at a time. Raise MetastoreUnavailable."""
         (stored,) = await self._metastore.get_many([STOPPING_NODE_KEY])
         await self._delete_own_key(STOPPING_NODE_KEY, stored)
 
@@ -188,7 +188,7 @@ class NodeRegistrar:
                 return
 
     async def _renew_unchanged_lease(self, checked_at: float) -> bool:
-        """Renew only the lease, or return False if the records must be checked too."""
+        """Renew the lease, or return False if the node's registration must be checked too."""
         if self._watch.can_skip_poll(checked_at):
             with contextlib.suppress(LeaseNotFound):
                 await self._metastore.lease_keep_alive(self._lease)
@@ -219,7 +219,7 @@ class NodeRegistrar:
     async def _write_node(self) -> bool:
         """Store the node's record, or return False after a concurrent change. Raise NameTaken."""
         own, key = self._node, node_key(self._node.name)
-        await self._require_own_machine()
+        await self._check_machine_address()
         (stored,) = await self._metastore.get_many([key])
         if stored is not None:
             registered = decode(NodeRecord, stored.value)
@@ -231,7 +231,7 @@ class NodeRegistrar:
                 return True
         return await self._put(key, encode(own), stored)
 
-    async def _require_own_machine(self) -> None:
+    async def _check_machine_address(self) -> None:
         if not self._machine_addresses:
             return
         (stored,) = await self._metastore.get_many([machine_key(self._node.host)])
@@ -240,7 +240,7 @@ class NodeRegistrar:
             if conflict := find_machine_conflict(self._node, machine, self._machine_addresses):
                 raise NameTaken(conflict)
 
-    async def _publish_conflict(self, conflict: NameConflict) -> None:
+    async def _publish_name_conflict(self, conflict: NameConflict) -> None:
         if not self._is_conflict_published:
             self._is_conflict_published = True
             _log.error(

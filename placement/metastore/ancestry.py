@@ -15,7 +15,7 @@ _Run = TypeVar("_Run")
 _Position = TypeVar("_Position", int, tuple[int, int])
 
 
-def lineage_contains(
+def history_has_commit(
     run_ends: Mapping[_Run, _Position],
     run: _Run,
     position: _Position,
@@ -46,11 +46,11 @@ class Stamp(NamedTuple):
 
 
 DriveLineage = tuple[Stamp, ...]
-"""The last `Stamp` of each recent node start that served a drive of a cluster, oldest first."""
+"""A drive's rollback markers: the last one of each recent start of its node, oldest first."""
 
 
-def has_lost_stamp(recorded: DriveLineage, on_drive: DriveLineage, incarnation: int) -> bool:
-    """Return whether the metadata was rolled back to before the newest `Stamp` on a drive.
+def is_rolled_back(recorded: DriveLineage, on_drive: DriveLineage, incarnation: int) -> bool:
+    """Return whether the metadata was rolled back to before the newest marker on a drive.
 
     Rebuilt metadata does not count: it has a later `incarnation`, no stamps, and suspends deletion
     anyway.
@@ -58,7 +58,7 @@ def has_lost_stamp(recorded: DriveLineage, on_drive: DriveLineage, incarnation: 
     if not on_drive or (not recorded and on_drive[-1].incarnation < incarnation):
         return False
     run_ends = {stamp.run: stamp.number for stamp in recorded}
-    return not lineage_contains(run_ends, on_drive[-1].run, on_drive[-1].number)
+    return not history_has_commit(run_ends, on_drive[-1].run, on_drive[-1].number)
 
 
 def find_divergence_ms(recorded: DriveLineage, on_drive: DriveLineage) -> int:
@@ -67,10 +67,10 @@ def find_divergence_ms(recorded: DriveLineage, on_drive: DriveLineage) -> int:
     return max(shared).as_of_ms if shared else 0
 
 
-def add_stamp(
+def add_rollback_stamp(
     recorded: DriveLineage, on_drive: DriveLineage, run: bytes, incarnation: int, as_of_ms: int
 ) -> DriveLineage:
-    """Return a drive's stamps as recorded in the metadata, plus a new one for the node start `run`.
+    """Return a drive's rollback markers (stamps), plus a new one for the node start `run`.
 
     The result always contains the drive's newest stamp, because the drive may never receive the new
     one. If the metadata had lost that stamp, deletion must already be on hold.

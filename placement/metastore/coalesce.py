@@ -174,15 +174,15 @@ class _BatchFootprint:
         if not self.written_points.isdisjoint(footprint.points):
             return True
         if footprint.spans and (
-            _any_inside(self.written_points, footprint.spans)
-            or _any_inside(self.points, footprint.written_spans)
-            or _any_overlap(self.written_spans, footprint.spans)
-            or _any_overlap(self.spans, footprint.written_spans)
+            _any_key_in_ranges(self.written_points, footprint.spans)
+            or _any_key_in_ranges(self.points, footprint.written_spans)
+            or _ranges_overlap(self.written_spans, footprint.spans)
+            or _ranges_overlap(self.spans, footprint.written_spans)
         ):
             return True
         return bool(self.spans) and (
-            _any_inside(footprint.written_points, self.spans)
-            or _any_inside(footprint.points, self.written_spans)
+            _any_key_in_ranges(footprint.written_points, self.spans)
+            or _any_key_in_ranges(footprint.points, self.written_spans)
         )
 
 
@@ -190,13 +190,13 @@ def _span(key: bytes, range_end: bytes) -> Span:
     return key, b"" if range_end == EVERYTHING_AFTER else range_end
 
 
-def _any_inside(points: set[bytes] | frozenset[bytes], spans: Sequence[Span]) -> bool:
+def _any_key_in_ranges(points: set[bytes] | frozenset[bytes], spans: Sequence[Span]) -> bool:
     return any(
         start <= point and (not end or point < end) for start, end in spans for point in points
     )
 
 
-def _any_overlap(some: Sequence[Span], others: Sequence[Span]) -> bool:
+def _ranges_overlap(some: Sequence[Span], others: Sequence[Span]) -> bool:
     return any(
         (not end or other < end) and (not other_end or start < other_end)
         for start, end in some

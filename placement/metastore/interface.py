@@ -279,7 +279,7 @@ class TxnPromise(Protocol):
         ...
 
 
-class OwnedMetastore(Metastore, Protocol):
+class InProcessMetastore(Metastore, Protocol):
     """A metadata store in the process that writes to it, which serves it to other processes."""
 
     def submit_to(self, txn: Txn, promise: TxnPromise, *, is_background: bool = False) -> None:

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 
 from placement.metastore.interface import Metastore, Range, prefix_end
 from placement.runtime.clock import Clock
-from placement.runtime.quiet_watch import QuietWatch
+from placement.runtime.quiet_watch import ChangeWatch
 from placement.runtime.supervised_tasks import cancel_all
 
 
-class KeyWatch(QuietWatch):
+class KeyWatch(ChangeWatch):
     """Watches the keys under `prefixes` and under `queues`.
 
-    Every key in a queue is pending work, so the watch is quiet only while all queues are empty.
+    Every key in a queue is pending work, so polls can be skipped only while all queues are empty.
     """
 
     def __init__(
@@ -35,7 +35,7 @@ class KeyWatch(QuietWatch):
         )
         if any(queue.kvs for queue in found[: self._queue_count]):
             return
-        self._begin_quiet()
+        self._mark_watching()
         start = found[0].revision + 1
         watches = [asyncio.create_task(self._watch(key, start)) for key in self._prefixes]
         try:

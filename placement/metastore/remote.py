@@ -50,7 +50,7 @@ class RemoteMetastore(ABC):
 
     @abstractmethod
     def _connection(self) -> RpcClient:
-        """Return the connection to the owner, or raise MetastoreUnavailable."""
+        """Return the connection to the metadata's writer, or raise MetastoreUnavailable."""
 
     async def range(self, request: Range) -> RangeResult:
         return (await self.read((request,)))[0]

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from placement.errors import PlacementError, ProtocolError
-from placement.metastore.interface import OwnedMetastore, TxnResult
+from placement.metastore.interface import InProcessMetastore, TxnResult
 from placement.metastore.wire import (
     MetastoreVerb,
     decode_ranges,
@@ -29,7 +29,7 @@ WATCH_BATCH_EVENTS = 256
 """After a batch with this many events, the next is sent without a pause, so the watch keeps up."""
 
 
-def serve_metastore(owner: OwnedMetastore) -> Mapping[int, Handler]:
+def serve_metastore(owner: InProcessMetastore) -> Mapping[int, Handler]:
     """Return the metastore's handlers for an `RpcServer`. The caller must still close `owner`."""
     verbs: dict[int, Callable[[Request], Awaitable[None]]] = {
         MetastoreVerb.READ: partial(_read, owner),
@@ -47,7 +47,7 @@ def serve_metastore(owner: OwnedMetastore) -> Mapping[int, Handler]:
     return handlers
 
 
-def _handle_txn(owner: OwnedMetastore, request: Request) -> None:
+def _handle_txn(owner: InProcessMetastore, request: Request) -> None:
     """Handle a transaction request. This is the hot path, so it creates no task or future."""
     try:
         txn = decode_txn(request.header)
@@ -84,11 +84,11 @@ async def _run_handler(work: Callable[[Request], Awaitable[None]], request: Requ
         raise to_remote_error(error) from error
 
 
-async def _read(owner: OwnedMetastore, request: Request) -> None:
+async def _read(owner: InProcessMetastore, request: Request) -> None:
     request.reply(encode_range_results(await owner.read(decode_ranges(request.header))))
 
 
-async def _handle_watch(owner: OwnedMetastore, request: Request) -> None:
+async def _handle_watch(owner: InProcessMetastore, request: Request) -> None:
     key, range_end, start_revision, previous = decode_values(request.header, 4)
     changes = owner.watch(key, range_end, start_revision=start_revision, previous=previous)
     async with aclosing(changes):  # type: ignore[type-var]

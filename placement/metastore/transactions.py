@@ -143,10 +143,10 @@ def _check_puts(
         then_put, then_deleted = _check_puts(operation.success)
         else_put, else_deleted = _check_puts(operation.failure)
         for key in then_put:
-            if key in put or _any_covers(deleted, key):
+            if key in put or _any_range_contains(deleted, key):
                 raise DuplicateKey(f"{key!r} is put twice")
         for key in else_put:
-            if (key in put and key not in then_put) or _any_covers(deleted, key):
+            if (key in put and key not in then_put) or _any_range_contains(deleted, key):
                 raise DuplicateKey(f"{key!r} is put twice")
         put |= then_put
         put |= else_put
@@ -154,13 +154,13 @@ def _check_puts(
         deleted += else_deleted
     for operation in operations:
         if isinstance(operation, Put):
-            if operation.key in put or (deleted and _any_covers(deleted, operation.key)):
+            if operation.key in put or (deleted and _any_range_contains(deleted, operation.key)):
                 raise DuplicateKey(f"{operation.key!r} is put twice")
             put.add(operation.key)
     return put, deleted
 
 
-def _any_covers(ranges: Iterable[tuple[bytes, bytes | None]], key: bytes) -> bool:
+def _any_range_contains(ranges: Iterable[tuple[bytes, bytes | None]], key: bytes) -> bool:
     for start, range_end in ranges:
         if range_end is None:
             if key == start:
@@ -432,7 +432,7 @@ def read_range(
     if request.revision and request.revision != revision:
         past.update(recent.undo(request.revision, revision))
     bounds = ((request.key, request.range_end),)
-    past = {key: kv for key, kv in past.items() if _any_covers(bounds, key)}
+    past = {key: kv for key, kv in past.items() if _any_range_contains(bounds, key)}
     if not past:
         return read_current_range(space, request, header_revision)
     wanted = request.limit + len(past) + 1 if request.limit else 0

@@ -1,4 +1,4 @@
-"""The RPC messages to the owner of a metastore, encoded as versioned MessagePack arrays.
+"""The RPC messages to a metastore's writing process, encoded as versioned MessagePack arrays.
 
 It uses verbs 64 to 71. tests/unit/placement/metastore/test_metastore_wire.py pins the bytes.
 """
@@ -41,7 +41,7 @@ FORMAT_VERSION = 1
 
 
 class MetastoreVerb(IntEnum):
-    """The RPC verbs of a metastore's owner."""
+    """The RPC requests that the process which writes the metadata serves to other processes."""
 
     TXN = 64
     READ = 65
@@ -54,7 +54,7 @@ class MetastoreVerb(IntEnum):
 
 
 class MetastoreErrorCode(IntEnum):
-    """The RPC error codes of a metastore's owner."""
+    """The RPC error codes of the process that writes the metadata."""
 
     COMPACTED = 16
     TOO_LARGE = 17

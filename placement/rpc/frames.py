@@ -37,7 +37,7 @@ _HELLO = struct.Struct("<8sHHQ")
 _MAGIC = b"OSTRAKA\x00"
 NONCE_SIZE_BYTES = 32
 AUTHENTICATION_FEATURE = 1
-"""Feature bit: the hello contains a nonce and is followed by a proof."""
+"""Feature bit: the peer authenticates, with a nonce in its first frame and then an HMAC."""
 VERSION_MIN = 1
 VERSION_MAX = 1
 _ERROR_CODE = struct.Struct("<I")

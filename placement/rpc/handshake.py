@@ -147,7 +147,7 @@ class TcpEndpoint:
     """The storage node that is expected there. Another one may have taken over its address."""
 
     def without_tls(self) -> "TcpEndpoint":
-        """Return the endpoint for plain transfers, which the peer must have enabled."""
+        """Return the endpoint for unencrypted shard transfers, which the peer must allow."""
         return replace(self, tls=None, key=self.key.for_plain_transfers())
 
     def __str__(self) -> str:

@@ -48,7 +48,7 @@ class BatchSendTimer:
         cpu_pressure: CpuPressure = no_cpu_pressure,
         delay_seconds: Callable[[float], float] = batch_delay_seconds,
     ) -> None:
-        """`delay_seconds` gives the longest delay for a CPU pressure."""
+        """Create a timer. `delay_seconds` maps CPU pressure to a batch's longest delay."""
         self._delay_seconds = delay_seconds
         self._start = start
         self._cpu_pressure = cpu_pressure

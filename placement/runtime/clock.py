@@ -16,7 +16,7 @@ class Clock(Protocol):
     """
 
     def now_ns(self) -> int:
-        """Return the time with which to date data."""
+        """Return the current time for the timestamps of stored data, in nanoseconds."""
         ...
 
     def now_ms(self) -> int:
@@ -30,7 +30,7 @@ class Clock(Protocol):
         return self.machine_ns() // 1_000_000
 
     def confirmed_ns(self) -> int:
-        """Return the time that is known to have been reached. Delete or unlock only by this time."""
+        """Return a time that has passed even if the clock jumped. Delete or unlock only by it."""
         return self.now_ns()
 
     def confirmed_ms(self) -> int:
@@ -41,7 +41,7 @@ class Clock(Protocol):
         return max(date_ms, self.machine_ms())
 
     def latest_date_ms(self, date_ms: int) -> int:
-        """Return the time from which a date's age counts. It is later if the clock was behind."""
+        """Return a timestamp for computing an age, moved later if the clock was behind then."""
         return date_ms
 
     def cutoff_us(self, age_seconds: int) -> int:

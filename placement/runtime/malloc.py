@@ -22,7 +22,7 @@ IDLE_CPU_SECONDS = 0.05
 """The CPU time per `SAMPLES_BEFORE_RELEASE` samples below which sampling slows down."""
 RELEASE_SIZE_BYTES_MIN = 4 << 20
 SLACK_GROWTH_BYTES_MAX = 16 << 20
-"""The heap is also trimmed once its slack stays this far above its low since the last trim."""
+"""The heap is also trimmed if unused resident memory stays this far above its low since a trim."""
 
 # Parameters of mallopt(3), and values measured with 1 MiB stripes under scheme 4+2.
 _M_TRIM_THRESHOLD = -1

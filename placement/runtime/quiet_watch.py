@@ -23,7 +23,7 @@ SAFETY_POLL_SECONDS = 20.0
 _log = logging.getLogger("ostraka.tasks")
 
 
-class QuietWatch(ABC):
+class ChangeWatch(ABC):
     """Tracks how long watched state has been unchanged. The first query starts the watch."""
 
     def __init__(self, clock: Clock) -> None:
@@ -32,7 +32,7 @@ class QuietWatch(ABC):
         self._retry_at = -math.inf
         self._task: asyncio.Task[None] | None = None
 
-    def is_quiet_since(self, moment: float) -> bool:
+    def is_unchanged_since(self, moment: float) -> bool:
         """Return whether reads that began at the monotonic time `moment` are still up to date."""
         if self._task is None and (now := self._clock.monotonic()) >= self._retry_at:
             self._retry_at = now + RETRY_SECONDS
@@ -42,7 +42,7 @@ class QuietWatch(ABC):
     def can_skip_poll(self, polled_at: float) -> bool:
         """Return whether the poll that began at `polled_at` is up to date, and recent enough."""
         is_recent = self._clock.monotonic() - polled_at < SAFETY_POLL_SECONDS
-        return self.is_quiet_since(polled_at) and is_recent
+        return self.is_unchanged_since(polled_at) and is_recent
 
     async def close(self) -> None:
         self._retry_at = math.inf
@@ -50,9 +50,9 @@ class QuietWatch(ABC):
 
     @abstractmethod
     async def _wait_for_change(self) -> None:
-        """Call `_begin_quiet`, and return at the first change after that. Raises PlacementError."""
+        """Start watching, call `_mark_watching`, and return at a change. Raises PlacementError."""
 
-    def _begin_quiet(self) -> None:
+    def _mark_watching(self) -> None:
         self._quiet_since = self._clock.monotonic()
 
     async def _run(self) -> None:

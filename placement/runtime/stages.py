@@ -46,7 +46,7 @@ def next_stage() -> Generator[object, None, None]:
 
 @types.coroutine
 def require_task() -> Generator[object, None, None]:
-    """Leave the batch and continue in an asyncio task, unless the caller is already in one."""
+    """Move a coroutine that `StageRunner` runs into an asyncio task, if it is not in one."""
     if _state.is_in_batch:
         yield None
 

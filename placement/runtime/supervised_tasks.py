@@ -65,7 +65,7 @@ async def gather_all(awaitables: Iterable[Awaitable[T]]) -> list[T]:
 
 
 async def run_until_first_ends(*works: Awaitable[object]) -> None:
-    """Run until one of the works ends, wait for the others to clean up, and raise its error."""
+    """Run all jobs until one ends, wait for the others to clean up, and raise its error."""
     tasks = [asyncio.ensure_future(work) for work in works]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

@@ -156,7 +156,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         try:
             if not self._is_established:
                 self._tls.do_handshake()
-                self._establish()
+                self._finish_handshake()
             self._decrypt()
         except ssl.SSLWantReadError:
             pass
@@ -168,7 +168,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
             self._fail(error)
         self._send_pending()
 
-    def _establish(self) -> None:
+    def _finish_handshake(self) -> None:
         self._is_established = True
         self._handshake_timer.cancel()
         self._send_pending()

@@ -32,7 +32,7 @@ log = logging.getLogger("ostraka.drive")
 SCAN_BATCH_SIZE = 128
 """The number of records that compaction scans per step. Each index lookup delays clients."""
 DEAD_FRACTION_THRESHOLD = 0.5
-"""A segment is compacted when more than this fraction of it is dead."""
+"""A segment is compacted when more than this fraction of its bytes is no longer needed."""
 LOW_SPACE_DEAD_FRACTION = 0.25
 """A nearly full drive compacts a segment once this fraction of it is dead, which copies up to three
 bytes to free one.
@@ -42,7 +42,7 @@ _MISSING = ShardOutcome.MISSING
 _COMPLETED_OUTCOMES = (ShardOutcome.STORED, ShardOutcome.DONE, _MISSING)
 
 
-async def compact_one(
+async def compact_one_segment(
     drive: Drive,
     committer: Committer,
     offload: BlockingExecutor,
@@ -235,7 +235,7 @@ async def _copy(
 async def _invalidate_copies(
     drive: Drive, committer: Committer, copies: list[PendingRecord]
 ) -> None:
-    """Append tombstones or damage marks for shards that were deleted or damaged while being copied.
+    """Append delete or damage records for shards that were deleted or damaged while being copied.
 
     Otherwise an index rebuild would find the copies and resurrect the shards.
     """

@@ -277,7 +277,7 @@ class Drive:
         """
         health = self.health
         if health.has_failed and not health.is_rebuilding:
-            is_suspect = health.index_risk is not IndexDamageRisk.NONE
+            is_suspect = health.index_damage_risk is not IndexDamageRisk.NONE
             if not self.index_writer.flusher.flush_after_failure(boot, is_suspect=is_suspect):
                 health.record_index_risk(IndexDamageRisk.WRITES_LOST)
         self.index.abandon()

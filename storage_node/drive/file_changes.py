@@ -1,6 +1,6 @@
 """Orders the renames and removals of a drive's shard files.
 
-A shard file is indexed before it is renamed into place, and is removed only by the write-back that
+A shard file is indexed before it is renamed into place, and is removed only by the index save that
 follows its delete. Both can affect the same path, so two rules apply:
 
 - Claiming a path for a new file cancels any queued removal of the older file.

@@ -36,7 +36,7 @@ class IndexCompleteness(Enum):
     """How complete the index of an open drive is."""
 
     REBUILDING = auto()
-    """The index is being filled from the drive. Lookups may miss, and write-back is paused."""
+    """The index is being filled from the drive. Lookups may miss, and changes stay in memory."""
     VERIFYING = auto()
     """The index survived a power cut, and its entries are being counted to verify it."""
     READY = auto()
@@ -65,7 +65,7 @@ class DriveHealth:
         self._counters = counters
         self.state = _WRITABLE
         self.index_state = index_state
-        self.index_risk = IndexDamageRisk.NONE
+        self.index_damage_risk = IndexDamageRisk.NONE
         self.reason = ""
         self.on_failed: Callable[[], None] = lambda: None
 
@@ -113,8 +113,8 @@ class DriveHealth:
 
     def record_index_risk(self, risk: IndexDamageRisk) -> None:
         """Record how a failure affects the index, unless a higher risk is already recorded."""
-        if risk > self.index_risk:
-            self.index_risk = risk
+        if risk > self.index_damage_risk:
+            self.index_damage_risk = risk
 
     def handle_error(self, error: OSError) -> ShardOutcome:
         """Mark the drive full or failed after an I/O error, and return the request's outcome."""

@@ -147,7 +147,7 @@ def infer_identity(
 ) -> DriveIdentity | None:
     """Infer a drive's identity from its segment headers and its `ostraka.metadata` file.
 
-    Needs neither an identity file nor a cluster map. Returns None if the headers or the mark are
+    Needs neither an identity file nor a cluster map. Returns None if the headers or that file are
     missing. Raises OSError.
     """
     drive = _read_id_from_segments(files, root)

@@ -27,7 +27,7 @@ It covers one step of a download, with its checksums and the file's footer.
 """
 
 CachedRead = Callable[["ShardReader", ShardId, IndexEntry, int, int], T]
-"""`ShardReader.try_read` or `ShardReader.try_find_cached`."""
+"""A `ShardReader` method that serves a read only if the data is in the page cache."""
 
 
 class ShardReader:

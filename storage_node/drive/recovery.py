@@ -48,7 +48,7 @@ from storage_node.index.index import (
     ShardIndex,
     decode_entry,
 )
-from storage_node.index.trust import IndexTrust, assess_trust, mark_index_valid_until_reboot
+from storage_node.index.trust import IndexValidity, assess_validity, mark_index_valid_until_reboot
 from storage_node.interface import ShardId
 from storage_node.io.files import FileLayer, exists, fsync_directory
 
@@ -67,8 +67,8 @@ class OpenedIndex(msgspec.Struct):
     stats: dict[int, SegmentStats]
     active: ActiveSegment | None
     next_segment: int
-    trust: IndexTrust
-    """How far the index found on disk was trusted. With NONE, `index` is empty, to be rebuilt."""
+    trust: IndexValidity
+    """How complete the index found on disk was. With NONE, `index` is empty and must be rebuilt."""
     replay: ReplayResult
     was_damaged: bool = False
     """Whether the old index was discarded as corrupt, missing or suspect. An index that a machine
@@ -94,7 +94,7 @@ def open_index(
     was_damaged = not trusted
     if trusted:
         try:
-            opened = _open_index_if_trusted(
+            opened = _open_index_if_usable(
                 files, root, path, drive, boot, clean, segments, continue_segment
             )
             if opened is not None:
@@ -109,11 +109,13 @@ def open_index(
     next_segment = segments[-1] + 1 if segments else 1
     if not segments and not _has_shard_files(files, root):
         mark_index_valid_until_reboot(index, boot, drive)
-        return OpenedIndex(index, {}, None, next_segment, IndexTrust.WHOLE, ReplayResult())
-    return OpenedIndex(index, {}, None, next_segment, IndexTrust.NONE, ReplayResult(), was_damaged)
+        return OpenedIndex(index, {}, None, next_segment, IndexValidity.WHOLE, ReplayResult())
+    return OpenedIndex(
+        index, {}, None, next_segment, IndexValidity.NONE, ReplayResult(), was_damaged
+    )
 
 
-def _open_index_if_trusted(
+def _open_index_if_usable(
     files: FileLayer,
     root: str,
     path: str,
@@ -128,8 +130,8 @@ def _open_index_if_trusted(
     index = ShardIndex(path)
     keep = False
     try:
-        trust = assess_trust(index, boot, drive, clean=clean)
-        if trust is IndexTrust.NONE:
+        trust = assess_validity(index, boot, drive, clean=clean)
+        if trust is IndexValidity.NONE:
             return None
         stats = index.segments()
         _remove_compacted_segments(files, root, index, stats, segments)
@@ -137,7 +139,7 @@ def _open_index_if_trusted(
         if any(segment not in segments for segment in stats):
             raise IndexDamaged("the index lists segments that do not exist")
         unread = [s for s in segments if s >= last or s not in stats]
-        if trust is IndexTrust.WHOLE:
+        if trust is IndexValidity.WHOLE:
             mark_index_valid_until_reboot(index, boot, drive)
         elif unread and unread[0] < last:
             raise IndexDamaged("a segment file on the drive is missing from the index")
@@ -145,7 +147,7 @@ def _open_index_if_trusted(
             return None  # the drive is empty, so a new index is just as good
         # After a power cut, the last segment may contain garbage after its last record.
         active, replay = replay_segments(
-            files, root, index, stats, unread, continue_segment and trust is IndexTrust.WHOLE
+            files, root, index, stats, unread, continue_segment and trust is IndexValidity.WHOLE
         )
         keep = True
     finally:
@@ -227,8 +229,8 @@ def finish_rebuild(
     """Put a rebuilt index into service, given the result of `rebuild_index`.
 
     Queues the removal of the `skipped` shards' files, unless a shard was stored again. The index is
-    recorded as valid only by the write-back that removes them, because a later process would leave
-    them behind.
+    recorded as valid only by the save that removes them, because a later process would leave them
+    behind.
     """
     for segment, (scanned, dead_bytes) in stats.items():
         drive.usage.update(segment, scanned, dead_bytes)  # adds to deletes during the rebuild

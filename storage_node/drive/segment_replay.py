@@ -36,7 +36,7 @@ from storage_node.io.files import FileLayer, exists
 
 _SHARD_FILE_LOCATION = (0, 0)
 UNKNOWN_PROCESS_RUN = 0
-"""The `IndexEntry.run` value for shards whose age is unknown."""
+"""The placeholder id of the process start that stored a shard, if the shard's age is unknown."""
 
 
 class ReplayResult(msgspec.Struct):

@@ -43,7 +43,7 @@ class SegmentUsage:
         self._log_records[segment] = size + size_bytes, max(last_revision, revision)
 
     def add_copied_tombstone(self, segment: int, size_bytes: int, target_segment: int) -> None:
-        """Count a copied tombstone as live while any segment up to `target_segment` exists."""
+        """Count a copied delete record as needed while a segment up to `target_segment` exists."""
         size, newest = self._copied_tombstones.get(segment, (0, 0))
         self._copied_tombstones[segment] = size + size_bytes, max(newest, target_segment)
 

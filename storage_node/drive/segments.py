@@ -220,7 +220,7 @@ class SegmentLog:
         )
 
     async def close(self, cut: Callable[[int], int] | None = None) -> None:
-        """Wait for prewriting and close the active segment.
+        """Wait until space preallocation has finished, and close the active segment.
 
         If `cut` is given, truncate the segment to the length that `cut` returns for its id.
         """

@@ -109,7 +109,7 @@ def _is_body_intact(envelope: bytes, body: memoryview) -> bool:
         described = decode_envelope(envelope)
     except ValueError:
         return False
-    return is_shard_intact(described, len(body), reader_of(body))
+    return is_shard_intact(described, len(body), make_range_reader(body))
 
 
 def envelope_of_file(tail: bytes, shard: ShardId, entry: IndexEntry) -> bytes | None:
@@ -124,7 +124,7 @@ def envelope_of_file(tail: bytes, shard: ShardId, entry: IndexEntry) -> bytes | 
     return footer.envelope
 
 
-def reader_of(data: Buffer, start: int = 0) -> Callable[[int, int], Buffer]:
+def make_range_reader(data: Buffer, start: int = 0) -> Callable[[int, int], Buffer]:
     """Return a `read(offset, length)` function for the bytes of a shard that begin at `start`."""
     view = memoryview(data)
     return lambda at, length: view[at - start : at - start + length]

@@ -1,4 +1,4 @@
-"""The state of one drive slot of a node, which persists while its drive fails and is reopened."""
+"""The state of one configured drive of a node, which persists while it fails and is reopened."""
 
 import asyncio
 from collections import Counter
@@ -16,7 +16,7 @@ REOPEN_SECONDS_MIN = 0.5
 
 @dataclass(slots=True)
 class DriveSlot:
-    """One drive slot of a node, and the drive that is open in it, if any."""
+    """The state of one configured drive path of a node, and its open drive, if any."""
 
     slot: Slot
     path: str
@@ -37,13 +37,13 @@ class DriveSlot:
     opened_at: float = 0.0
     space_probe_at: float = 0.0
     identity_check_at: float = 0.0
-    index_risk: IndexDamageRisk = IndexDamageRisk.NONE
+    index_damage_risk: IndexDamageRisk = IndexDamageRisk.NONE
     index_size_bytes: int = 0
     """The size that the index may reach while it is being rebuilt."""
     boot: str = ""
     """The machine's boot id and the drive's device number when the drive was last opened."""
     was_opened: bool = False
-    holds_reserve: bool = False
+    has_reserve_file: bool = False
     repairs: Counter[str] = field(default_factory=Counter)
     rebuild: "asyncio.Future[None] | None" = field(default=None)
     count: ShardCounter | None = None

@@ -38,7 +38,7 @@ class DriveSpaceMonitor:
         self._reserve_file_bytes = reserve_file_bytes
 
     async def measure(self, slot: DriveSlot, drive: Drive, known: DiskSpace | None = None) -> None:
-        """Update a slot's load and free space, and mark its drive full or writable accordingly.
+        """Measure a drive's load and free space, and mark it full or writable accordingly.
 
         The space is read unless it is `known`.
         """
@@ -93,27 +93,27 @@ class DriveSpaceMonitor:
         """Release the reserve file when the disk is full, and recreate it when space returns."""
         size, free_bytes = self._reserve_file_bytes, slot.free_bytes
         try:
-            if slot.holds_reserve and is_free_space_low(free_bytes, size):
+            if slot.has_reserve_file and is_free_space_low(free_bytes, size):
                 await self._offload(lambda: self.release_reserve(slot))
             elif (
                 drive.health.is_writable
-                and not slot.holds_reserve
+                and not slot.has_reserve_file
                 and free_bytes >= self._reserve_bytes + 2 * size
             ):
                 await self._offload(lambda: make_reserve(self._files, drive.root, size))
-                slot.holds_reserve = True
+                slot.has_reserve_file = True
         except OSError as error:
             drive.health.handle_error(error)
 
     def release_reserve(self, slot: DriveSlot) -> None:
-        if slot.holds_reserve:
+        if slot.has_reserve_file:
             log.warning("drive %s is completely full; releasing its reserved space", slot.path)
         release_reserve(self._files, slot.path)
-        slot.holds_reserve = False
+        slot.has_reserve_file = False
 
     def create_reserve_before_close(self, slot: DriveSlot) -> None:
         """Create the reserve file, because the disk may fill up before the next start."""
         root, size = slot.path, self._reserve_file_bytes
-        if not slot.holds_reserve and self._files.space(root).free_bytes >= size + size // 4:
+        if not slot.has_reserve_file and self._files.space(root).free_bytes >= size + size // 4:
             make_reserve(self._files, root, size)
-            slot.holds_reserve = True
+            slot.has_reserve_file = True

@@ -38,7 +38,7 @@ from storage_node.io.flush_deadlines import FlushWatchdog
 STAGED_COUNT_MAX = 4096
 _PROBE_BLOCK = b"\xa5" * 4096
 _TOKEN_COUNTER_BITS = 32
-"""The upper 32 bits of a staged shard's token identify the node run. The rest is a counter."""
+"""The low bits of a temporary shard file's id count up. The upper 32 identify the node's start."""
 REMOVAL_TIMEOUT_SECONDS = 20.0
 """A drive fails if removing an older file of the same name takes longer than this."""
 
@@ -72,7 +72,7 @@ class _PendingCommit(msgspec.Struct):
 
 
 class ShardStager:
-    """Manages a node's staged shards, which are identified by token."""
+    """Manages the large shards that are being written to temporary files, each known by a token."""
 
     def __init__(
         self,

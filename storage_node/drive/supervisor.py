@@ -17,7 +17,7 @@ from placement.ids import DriveId, Slot
 from placement.runtime.clock import Clock, Randomness, pause_until_tick
 from storage_node import interface
 from storage_node.drive.committer import Committer
-from storage_node.drive.compaction import LOW_SPACE_DEAD_FRACTION, compact_one
+from storage_node.drive.compaction import LOW_SPACE_DEAD_FRACTION, compact_one_segment
 from storage_node.drive.disk_reserve import (
     RESERVE_SIZE_BYTES,
     has_reserve,
@@ -51,8 +51,8 @@ from storage_node.drive.segments import (
 )
 from storage_node.drive.slot import REOPEN_SECONDS_MIN, DriveSlot
 from storage_node.drive.space import DriveSpaceMonitor
-from storage_node.drive.survey import DriveReading, DriveSurvey
-from storage_node.drive.trouble import TroubleSignal
+from storage_node.drive.survey import DriveDiskStatus, DriveStatusReader
+from storage_node.drive.trouble import DriveProblemSignal
 from storage_node.formats.bad_sectors import probe_drive
 from storage_node.formats.identity import (
     IDENTITY_NAME,
@@ -66,7 +66,7 @@ from storage_node.formats.identity import (
 from storage_node.formats.layout import SEGMENTS, clear_tmp_directory, make_directories
 from storage_node.index.index import IndexDamaged
 from storage_node.index.shard_count import ShardCounter
-from storage_node.index.trust import IndexTrust, make_boot_name
+from storage_node.index.trust import IndexValidity, make_boot_name
 from storage_node.interface import DriveCondition, DriveReport
 from storage_node.io.files import DiskSpace, FileLayer, FileStatus, fsync_directory
 from storage_node.io.offload import BlockingExecutor
@@ -95,9 +95,9 @@ MAINTENANCE_TIMEOUT_SECONDS = 10.0
 NOT_RESPONDING = "it has not responded since the start"
 
 _INDEX_STATES = {
-    IndexTrust.NONE: IndexCompleteness.REBUILDING,
-    IndexTrust.EARLIER: IndexCompleteness.VERIFYING,
-    IndexTrust.WHOLE: IndexCompleteness.READY,
+    IndexValidity.NONE: IndexCompleteness.REBUILDING,
+    IndexValidity.EARLIER: IndexCompleteness.VERIFYING,
+    IndexValidity.WHOLE: IndexCompleteness.READY,
 }
 
 OnAdopted = Callable[[Slot, DriveId, DriveId], Awaitable[None]]
@@ -183,8 +183,8 @@ class DriveSupervisor:
         self._on_adopted = on_adopted
         self._on_dropped = on_dropped
         self._drive_slots = [self._new_slot(drive) for drive in config.drives]
-        self.trouble = TroubleSignal(self._drive_slots)
-        self._survey = DriveSurvey(offload)
+        self.trouble = DriveProblemSignal(self._drive_slots)
+        self._survey = DriveStatusReader(offload)
         self._task: asyncio.Task[None] | None = None
         self._stopping = False
         self._compacting_for_space: Drive | None = None
@@ -283,7 +283,7 @@ class DriveSupervisor:
         return "" if slot.drive is not None else slot.reason
 
     async def remove_drive(self, number: Slot) -> None:
-        """Close a slot's drive permanently, so that it can be unplugged."""
+        """Close the drive with this slot number permanently, so that it can be unplugged."""
         for slot in [slot for slot in self._drive_slots if slot.slot == number]:
             self._drive_slots.remove(slot)
             if slot.maintenance is not None:
@@ -292,7 +292,7 @@ class DriveSupervisor:
 
     @property
     def slots(self) -> dict[Slot, DriveId | None]:
-        """Return each slot's drive id, even if offline, or None if it was never created."""
+        """Return the ids of all configured drives, even offline ones. Uncreated ones have None."""
         return {
             slot.slot: slot.expected if slot.drive is None else slot.drive.id
             for slot in self._drive_slots
@@ -320,7 +320,7 @@ class DriveSupervisor:
             await self._close_slot(slot)
 
     async def _run_maintenance_loop(self) -> None:
-        """Start due write-backs at every tick, and skip the ticks while no index has changes."""
+        """Save the drives' index changes when due, and wake less often while there are none."""
         clock, round_seconds = self._clock, WRITE_BACK_TICK_SECONDS * TICKS_PER_MAINTENANCE_ROUND
         round_at = clock.monotonic() + pause_until_tick(clock.monotonic(), round_seconds)
         while True:
@@ -336,7 +336,7 @@ class DriveSupervisor:
                     task.add_done_callback(_log_task_failure)
             if is_round:
                 round_at = clock.monotonic() + pause_until_tick(clock.monotonic(), round_seconds)
-                self._start_slot_maintenance(await self._survey.read([*self.drives.values()]))
+                self._start_drive_maintenance(await self._survey.read([*self.drives.values()]))
 
     async def run_maintenance(self) -> None:
         """Run one maintenance round on all drives.
@@ -344,21 +344,23 @@ class DriveSupervisor:
         A round closes failed drives, reopens returned ones, measures free space and compacts one
         segment. Rounds of one drive never overlap, and a stalled drive delays only its own.
         """
-        self._start_slot_maintenance()
+        self._start_drive_maintenance()
         tasks = [slot.maintenance for slot in self._drive_slots if slot.maintenance is not None]
         done, _ = await asyncio.wait(tasks, timeout=MAINTENANCE_TIMEOUT_SECONDS)
         for task in done:
             task.result()
 
-    def _start_slot_maintenance(self, readings: dict[Drive, DriveReading] | None = None) -> None:
+    def _start_drive_maintenance(
+        self, readings: dict[Drive, DriveDiskStatus] | None = None
+    ) -> None:
         self.trouble.update()
         for slot in self._drive_slots:
             if slot.maintenance is None:
                 reading = readings.get(slot.drive, ()) if readings and slot.drive else ()
-                slot.maintenance = asyncio.ensure_future(self._maintain_slot(slot, *reading))
+                slot.maintenance = asyncio.ensure_future(self._maintain_drive(slot, *reading))
                 slot.maintenance.add_done_callback(_log_task_failure)
 
-    async def _maintain_slot(
+    async def _maintain_drive(
         self, slot: DriveSlot, status: FileStatus | None = None, space: DiskSpace | None = None
     ) -> None:
         try:
@@ -396,11 +398,11 @@ class DriveSupervisor:
             and not self._compacting_for_space.health.has_failed
         )
         if slot.free_bytes >= LOW_FREE_SPACE_FRACTION * slot.capacity_bytes or is_others_turn:
-            await compact_one(drive, self._committer, self._offload, room_bytes)
+            await compact_one_segment(drive, self._committer, self._offload, room_bytes)
             return
         self._compacting_for_space = drive
         try:
-            await compact_one(
+            await compact_one_segment(
                 drive, self._committer, self._offload, room_bytes, LOW_SPACE_DEAD_FRACTION
             )
         finally:
@@ -429,9 +431,11 @@ class DriveSupervisor:
         root = slot.path
         if repair_identity(self._files, root, identity):
             slot.repairs[interface.IDENTITY_REPAIRED] += 1
-        self._repair_last_header(slot, identity, list_segments(self._files, f"{root}/{SEGMENTS}"))
+        self._repair_segment_header(
+            slot, identity, list_segments(self._files, f"{root}/{SEGMENTS}")
+        )
 
-    def _repair_last_header(
+    def _repair_segment_header(
         self, slot: DriveSlot, identity: DriveIdentity, segments: list[int]
     ) -> None:
         if segments and repair_segment_header(self._files, slot.path, identity.drive, segments[-1]):
@@ -440,7 +444,7 @@ class DriveSupervisor:
     # -- Opening --
 
     async def _open_slot(self, slot: DriveSlot, *, first: bool) -> None:
-        """Try to open a slot's drive. On failure, record the condition and reason in the slot."""
+        """Try to open a configured drive. On failure, record its condition and why in `slot`."""
         try:
             identity = await self._offload(lambda: self._lock_and_identify(slot))
             if identity is None:
@@ -462,10 +466,10 @@ class DriveSupervisor:
                 log.warning("drive %s cannot be opened: %s", slot.path, error)
             # Index damage may surface only here. The next attempt rebuilds the index.
             if isinstance(error, IndexDamaged):
-                slot.index_risk = IndexDamageRisk.DAMAGED
+                slot.index_damage_risk = IndexDamageRisk.DAMAGED
             self._mark_offline(slot, DriveCondition.FAILED, str(error))
             return
-        slot.index_risk = IndexDamageRisk.NONE
+        slot.index_damage_risk = IndexDamageRisk.NONE
         slot.was_opened, slot.reason = True, ""
         slot.opened_at = self._clock.monotonic()
         slot.identity_check_at = slot.opened_at + IDENTITY_CHECK_SECONDS
@@ -540,12 +544,12 @@ class DriveSupervisor:
         """Open a drive's segments and index. Blocks. Raises OSError and IndexDamaged."""
         files, root, config = self._files, slot.path, self._config
         status = files.stat(f"{root}/{IDENTITY_NAME}")
-        slot.holds_reserve = has_reserve(files, root, config.reserve_file_size_bytes)
+        slot.has_reserve_file = has_reserve(files, root, config.reserve_file_size_bytes)
         if is_free_space_low(files.space(root).free_bytes, config.reserve_file_size_bytes):
             self._space.release_reserve(slot)
         make_directories(files, root)
         clear_tmp_directory(files, root)
-        if slot.holds_reserve and not has_room(files, root):
+        if slot.has_reserve_file and not has_room(files, root):
             self._space.release_reserve(slot)
         if config.admission is not None:
             config.admission.record(root)
@@ -554,7 +558,7 @@ class DriveSupervisor:
         segments = list_segments(files, f"{root}/{SEGMENTS}")
         if identity.is_restored:
             slot.repairs[interface.IDENTITY_REPAIRED] += 1
-        self._repair_last_header(slot, identity, segments)
+        self._repair_segment_header(slot, identity, segments)
         boot = make_boot_name(self._boot_id, files.stat(root))
         slot.index_size_bytes = max(
             slot.index_size_bytes,
@@ -563,19 +567,19 @@ class DriveSupervisor:
         )
         # After lost writes, the page cache may show data that is not on disk, unless the device has
         # changed.
-        is_suspect = slot.index_risk is IndexDamageRisk.WRITES_LOST and boot == slot.boot
+        is_suspect = slot.index_damage_risk is IndexDamageRisk.WRITES_LOST and boot == slot.boot
         opened = open_index(
             files,
             root,
             identity.drive,
             boot,
-            trusted=not (slot.index_risk is IndexDamageRisk.DAMAGED or is_suspect),
+            trusted=not (slot.index_damage_risk is IndexDamageRisk.DAMAGED or is_suspect),
             # After a drive failure, the page cache may hold data that is not on disk.
             continue_segment=not slot.was_opened,
         )
         if opened.was_damaged:
             slot.repairs[interface.INDEX_REBUILT] += 1
-        is_whole = opened.trust is not IndexTrust.EARLIER
+        is_whole = opened.trust is not IndexValidity.EARLIER
         try:
             is_counted = is_whole and opened.index.is_counted
             slot.count = None if is_counted else ShardCounter(opened.index)
@@ -675,7 +679,7 @@ class DriveSupervisor:
             log.warning("drive %s could not be closed cleanly: %s", drive.root, error)
         finally:
             # Read this last, because a running write-back may have found damage during the close.
-            slot.index_risk = max(slot.index_risk, drive.health.index_risk)
+            slot.index_damage_risk = max(slot.index_damage_risk, drive.health.index_damage_risk)
             await self._offload(slot.lock.release)
 
     def reports(self) -> tuple[DriveReport, ...]:

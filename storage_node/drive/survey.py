@@ -1,4 +1,4 @@
-"""Reads what a maintenance round needs from all of a node's drives in one thread.
+"""Checks the identity files and free space of all of a node's drives in one thread.
 
 A thread for each drive and call costs ten times as much, which is most of an idle node's work.
 """
@@ -15,21 +15,21 @@ from storage_node.io.offload import BlockingExecutor
 READ_TIMEOUT_SECONDS = 0.1
 
 
-class DriveReading(NamedTuple):
+class DriveDiskStatus(NamedTuple):
     """The status of a drive's identity file, and the space on its disk."""
 
     identity: FileStatus
     space: DiskSpace
 
 
-class DriveSurvey:
+class DriveStatusReader:
     """Reads the identity status and free space of responsive drives, and skips the others."""
 
     def __init__(self, offload: BlockingExecutor) -> None:
         self._offload = offload
-        self._running: asyncio.Future[dict[Drive, DriveReading]] | None = None
+        self._running: asyncio.Future[dict[Drive, DriveDiskStatus]] | None = None
 
-    async def read(self, drives: Sequence[Drive]) -> dict[Drive, DriveReading]:
+    async def read(self, drives: Sequence[Drive]) -> dict[Drive, DriveDiskStatus]:
         if self._running is not None and not self._running.done():
             return {}  # a drive hangs, and must not get another thread
         self._running = running = self._offload(lambda: _read_drives(drives))
@@ -37,11 +37,11 @@ class DriveSurvey:
         return running.result() if running.done() else {}
 
 
-def _read_drives(drives: Sequence[Drive]) -> dict[Drive, DriveReading]:
+def _read_drives(drives: Sequence[Drive]) -> dict[Drive, DriveDiskStatus]:
     readings = {}
     for drive in drives:
         with contextlib.suppress(OSError):
-            readings[drive] = DriveReading(
+            readings[drive] = DriveDiskStatus(
                 drive.probe.stat_identity(), drive.files.space(drive.root)
             )
     return readings

@@ -7,7 +7,7 @@ from storage_node.drive.slot import DriveSlot
 from storage_node.interface import DriveCondition
 
 
-class TroubleSignal:
+class DriveProblemSignal:
     """An event that is set while one of a node's drives is not up or has a shard to repair."""
 
     def __init__(self, slots: Sequence[DriveSlot]) -> None:
@@ -20,8 +20,8 @@ class TroubleSignal:
         await self._raised.wait()
 
     def update(self) -> None:
-        """Check the drives. Call this whenever their conditions or damage marks may have changed."""
-        if self._is_closed or not all(map(_is_slot_healthy, self._slots)):
+        """Set or clear the signal. Call this when a drive's state or damaged shards may change."""
+        if self._is_closed or not all(map(_is_drive_healthy, self._slots)):
             self._raised.set()
         else:
             self._raised.clear()
@@ -32,7 +32,7 @@ class TroubleSignal:
         self.update()
 
 
-def _is_slot_healthy(slot: DriveSlot) -> bool:
+def _is_drive_healthy(slot: DriveSlot) -> bool:
     drive = slot.drive
     return (
         drive is not None

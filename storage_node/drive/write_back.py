@@ -32,7 +32,7 @@ UNWRITTEN_CHANGES_MAX = 200_000
 
 
 class IndexWriter:
-    """Schedules and runs the write-backs of one drive's index."""
+    """Saves one drive's in-memory index changes to its index file, and decides when to do so."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class IndexWriter:
 
     @property
     def has_changes(self) -> bool:
-        """Whether the next write-back has anything to store or remove."""
+        """Whether any index changes are waiting to be saved, or any files to be removed."""
         return bool(
             self._index.unwritten_count
             or self._usage.changed
@@ -81,7 +81,7 @@ class IndexWriter:
         )
 
     def is_write_back_due(self) -> bool:
-        """Return whether enough changes or time have accumulated for a write-back.
+        """Return whether the unsaved index changes are many or old enough to be saved.
 
         During an index rebuild, returns False, and marks the drive as full if too many changes are
         waiting.
@@ -103,7 +103,7 @@ class IndexWriter:
             await asyncio.wait([self._running])
 
     async def wait_for_removal(self, path: str) -> None:
-        """Wait until the running write-back, if any, has finished removing the file at `path`."""
+        """Wait until the running index save, if any, has finished removing the file at `path`."""
         while path in self._removing and self._running is not None:
             await asyncio.wait([self._running])
 

@@ -1,4 +1,4 @@
-"""Encodes the key of a metadata log record in a segment: the record's revisions and log term."""
+"""Encodes the key of a metadata log record in a segment: its revisions and log section number."""
 
 from typing import NamedTuple
 
@@ -6,7 +6,7 @@ _BEFORE, _TERM = 6, 12
 
 
 class LogKey(NamedTuple):
-    """A metadata log record's revisions and term. `is_first` marks a term's empty first record."""
+    """A log record's revisions and section (`term`). `is_first` marks a section's start record."""
 
     before: int
     term: int

@@ -55,7 +55,7 @@ class MetadataMark(NamedTuple):
     part: int = 0
 
     def is_newer_than(self, present: "MetadataMark") -> bool:
-        """Return whether this mark is ahead of `present`, the cluster's current metadata."""
+        """Return whether the drive has seen newer metadata than the cluster's `present` one."""
         if self.incarnation != present.incarnation:
             return self.incarnation > present.incarnation
         progress = (present.snapshot, present.part)
@@ -153,7 +153,7 @@ class MetadataMarkWriter:
         *,
         last: bool = False,
     ) -> None:
-        """Start writing `mark` to each drive that lacks it. `drives` is keyed by path."""
+        """Start recording the metadata revision on the `drives` (keyed by path) that lack it."""
         for root, drive in drives.items():
             writing = self._writing.get(root)
             if writing is not None and writing.is_alive():
@@ -215,7 +215,7 @@ class MetadataMarkWriter:
             )
 
     def _open(self, root: str, drive: DriveId) -> int | None:
-        """Open the drive's mark file, creating it if necessary.
+        """Open the drive's `ostraka.metadata` file, creating it if necessary.
 
         Returns None if the directory is not that drive, because an unmounted mount point must stay
         empty.

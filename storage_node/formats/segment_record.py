@@ -46,7 +46,7 @@ LOG_RECORD_PREFIX = MAGIC + bytes([RECORD_VERSION, _KIND_MAX])
 PADDING = tuple(bytes(n) for n in range(ALIGNMENT))
 
 ALL_EARLIER_RECORDS = (0xFFFF_FFFF, 0)
-"""The target of a tombstone or damage mark that applies to all earlier copies of the shard."""
+"""The `target` of a delete or damage record that applies to all earlier copies of the shard."""
 
 _checksum = xxhash.xxh3_64_intdigest
 OUT_OF_ORDER_LOG_TARGET = (0, 1)
@@ -110,7 +110,7 @@ def has_record_prefix(data: Buffer, expected: bytes) -> bool:
 
 
 def envelope_of_record(data: Buffer, segment: int, offset: int, key: bytes) -> bytes | None:
-    """Return the verified envelope from the start of a record.
+    """Return the verified shard description (envelope) from the start of a segment record.
 
     Returns None if the checksum fails, or if `data` is not the record of shard `key` at that
     segment and offset.

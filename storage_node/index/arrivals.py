@@ -1,4 +1,4 @@
-"""Remembers in memory which shards a drive received last, so the sweep can check only those."""
+"""Remembers a drive's newest shards in memory, so that the orphan scan can check only those."""
 
 from storage_node.index.index import KEY_SIZE_BYTES
 

@@ -146,7 +146,7 @@ def _connect(path: str) -> sqlite3.Connection:
 
 
 def open_reader(path: str, timeout_seconds: float = 5.0) -> sqlite3.Connection:
-    """Open a read-only connection, which does not block write-backs. Raises sqlite3.Error."""
+    """Open a read-only connection, which does not block index writes. Raises sqlite3.Error."""
     name = f"{Path(path).absolute().as_uri()}?mode=ro"
     return sqlite3.connect(
         name, timeout=timeout_seconds, uri=True, isolation_level=None, check_same_thread=False
@@ -211,7 +211,7 @@ class ShardIndex:
             self.is_counted = not self.written_count
 
     def adjust_count(self, difference: int) -> None:
-        """Correct the shard count by `difference`. No write-back may be running."""
+        """Correct the shard count by `difference`. Do not call this during an index save."""
         assert not self._flushing
         self.written_count += difference
         self._stored += difference
@@ -313,8 +313,8 @@ class ShardIndex:
 
     @property
     def count(self) -> int:
-        """Return the number of shards. An overwritten shard counts twice until the next
-        write-back.
+        """Return the number of shards. An overwritten shard counts twice until the index is next
+        saved to disk.
         """
         total = self._stored + self._flushing_change + self._recent_change
         return max(0 if self.is_counted else 1, total)
@@ -326,7 +326,7 @@ class ShardIndex:
     # -- Changes --
 
     def put(self, key: bytes, entry: bytes) -> None:
-        """Add or replace a shard's entry, and clear its damage mark."""
+        """Add or replace a shard's entry, and stop listing the shard as damaged."""
         self._recent[key] = entry
         self._recent_change += 1
         if key in self.damaged:
@@ -350,7 +350,7 @@ class ShardIndex:
             self._marks[key] = False
 
     def begin_write_back(self) -> tuple[dict[bytes, bytes], dict[bytes, bool]]:
-        """Return the changes to store. Lookups still see them until `end_write_back`."""
+        """Return the changes to save to disk. Lookups still see them until `end_write_back`."""
         assert not self._flushing, "a write-back is already running"
         self._flushing, self._recent = self._recent, {}
         self._flushing_change, self._recent_change = self._recent_change, 0
@@ -422,7 +422,7 @@ class ShardIndex:
         self._stored_change = change
 
     def abort_write_back(self, marks: dict[bytes, bool]) -> None:
-        """Requeue the changes of a failed write-back."""
+        """Requeue the in-memory changes that could not be saved to the index file."""
         self._recent = {**self._flushing, **self._recent}
         self._marks = {**marks, **self._marks}
         self._recent_change += self._flushing_change
@@ -461,7 +461,7 @@ class ShardIndex:
             raise _translate_error(error, self.path) from error
 
     def close(self) -> None:
-        """Checkpoint and close the index, so that all write-backs are on stable storage.
+        """Checkpoint and close the index, so that all saved changes are on stable storage.
 
         The index is closed even if this raises IndexDamaged or IndexFull.
         """

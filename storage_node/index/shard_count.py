@@ -21,7 +21,7 @@ class ShardCounter:
     """Counts the shards in a snapshot of an index, taken when the counter is created."""
 
     def __init__(self, index: ShardIndex) -> None:
-        """Take the snapshot. No write-back may be running. Raises IndexDamaged."""
+        """Take a snapshot of the index, which must not be saving changes. Raises IndexDamaged."""
         self._expected = index.written_count
         self._index = index
         self._fd: int | None = None

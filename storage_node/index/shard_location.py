@@ -46,7 +46,7 @@ class ShardSpan(NamedTuple):
 
     @property
     def read_bytes(self) -> int:
-        """The bytes to read at `offset`. They include `proof` if it is near, to save a seek."""
+        """The size of the read at `offset`. It covers a nearby shard id, to save a seek."""
         size, proof_start = self.skip + self.length, self.proof_at - self.offset
         is_near = 0 <= proof_start <= size + FOOTER_READ_GAP_BYTES_MAX
         return max(size, proof_start + len(self.proof)) if is_near else size

@@ -1,4 +1,4 @@
-"""Decides how far a drive's index can be trusted when it is opened.
+"""Decides whether a drive's index is complete, outdated or unusable when it is opened.
 
 A new index is written without flushes, so a power cut may leave it in any state. Once the whole
 file has been flushed, SQLite orders its writes. A power cut then leaves the index as it was after
@@ -29,13 +29,13 @@ SUSPECT_PREFIX = "!"
 log = logging.getLogger("ostraka.drive")
 
 
-class IndexTrust(Enum):
+class IndexValidity(Enum):
     """How much of the data written to an index can be assumed to be present."""
 
     NONE = 0
     EARLIER = 1
-    """The index is complete up to some earlier write-back. Its entries must be counted, in case the
-    disk ignored flushes.
+    """The index is complete up to some earlier save. Its entries must be counted, in case the disk
+    ignored flushes.
     """
     WHOLE = 2
 
@@ -49,8 +49,8 @@ def make_boot_name(boot_id: str, root: FileStatus) -> str:
     return f"{boot_id} {root.st_dev}" if boot_id else ""
 
 
-def assess_trust(index: ShardIndex, boot: str, drive: DriveId, *, clean: bool) -> IndexTrust:
-    """Return how far an existing index can be trusted. Raises IndexDamaged.
+def assess_validity(index: ShardIndex, boot: str, drive: DriveId, *, clean: bool) -> IndexValidity:
+    """Return whether an existing index is complete, outdated or unusable. Raises IndexDamaged.
 
     `clean` means that the index was closed cleanly. The result is NONE if the machine crashed
     before `enable_ordered_writes` was called.
@@ -66,12 +66,12 @@ def assess_trust(index: ShardIndex, boot: str, drive: DriveId, *, clean: bool) -
     if stored_drive:
         index.enable_ordered_writes()
     if clean or _is_same_boot(stored_boot, boot):
-        return IndexTrust.WHOLE
-    return IndexTrust.EARLIER if stored_drive else IndexTrust.NONE
+        return IndexValidity.WHOLE
+    return IndexValidity.EARLIER if stored_drive else IndexValidity.NONE
 
 
 def _is_same_boot(written: str, boot: str) -> bool:
-    """Compare a stored boot name with the current one. Version 0.1.0 stored no device number."""
+    """Return whether a stored boot id and device number are current. 0.1.0 stored no device."""
     return bool(written) and written in (boot, boot.partition(" ")[0])
 
 
@@ -88,7 +88,7 @@ def mark_index_valid_until_reboot(index: ShardIndex, boot: str, drive: DriveId) 
 
 
 class IndexFlusher:
-    """Flushes one drive's index. Use it only from the thread that runs the write-back."""
+    """Flushes one drive's index. Use it only from the thread that saves the index's changes."""
 
     def __init__(
         self, files: FileLayer, root: str, index: ShardIndex, drive: DriveId, clock: Clock
@@ -102,7 +102,7 @@ class IndexFlusher:
         self._index_fd: int | None = None
 
     def after_write_back(self, boot: str | None, *, force: bool) -> None:
-        """Flush the index after a write-back if a flush is due, or if `force` is set.
+        """Flush the index after changes were saved, if a flush is due or `force` is set.
 
         If `boot` is given, first record the index as valid for that boot. Raises IndexDamaged and
         IndexFull.

@@ -13,13 +13,13 @@ from collections.abc import Collection, Mapping, Sequence
 from placement.metastore.sqlite.commit_log import LogRecord
 from placement.metastore.sqlite.lineage import (
     INITIAL_POSITION,
+    HistoryPosition,
     Lineage,
-    LineagePosition,
+    LogTermRevisions,
     MetadataCopy,
-    TermSpan,
     decode_lineage,
     encode_lineage,
-    have_forked,
+    have_diverged,
 )
 from storage_node.formats.identity import ForeignDriveContent
 from storage_node.formats.metadata_mark import read_newest_mark
@@ -35,7 +35,7 @@ log = logging.getLogger("ostraka.metadata")
 
 
 def read_lineage(files: FileLayer, root: str, cluster_id: bytes) -> Lineage:
-    """Return the store's starts as listed on a drive, or () if the file is missing or damaged."""
+    """Return a drive's history of the store's starts, or () if the file is missing or damaged."""
     with contextlib.suppress(OSError):
         stored = read_small_file(files, f"{root}/{LINEAGE_NAME}", _SIZE_BYTES_MAX)
         return decode_lineage(stored, cluster_id)
@@ -57,7 +57,7 @@ def summarize_drive_lineage(
 ) -> MetadataCopy | None:
     """Describe how recent a drive's metadata is, given its last log `records`. None if empty."""
     mark = read_newest_mark(files, [root], cluster_id)
-    marked = INITIAL_POSITION if mark is None else LineagePosition(mark.incarnation, mark.revision)
+    marked = INITIAL_POSITION if mark is None else HistoryPosition(mark.incarnation, mark.revision)
     runs = read_lineage(files, root, cluster_id)
     if not records:
         return None if mark is None else MetadataCopy(slot, runs, marked, marked)
@@ -70,20 +70,20 @@ def summarize_drive_lineage(
     return MetadataCopy(
         slot,
         runs,
-        committed=max(marked, *(LineagePosition(r.incarnation, r.before) for r in records)),
-        logged=max(marked, *(LineagePosition(r.incarnation, r.after) for r in records)),
-        term=TermSpan(last.place, min(in_term), max(in_term)),
+        committed=max(marked, *(HistoryPosition(r.incarnation, r.before) for r in records)),
+        logged=max(marked, *(HistoryPosition(r.incarnation, r.after) for r in records)),
+        term=LogTermRevisions(last.place, min(in_term), max(in_term)),
         witnessed={
-            n: LineagePosition(last.incarnation, revision) for n, revision in last.flushed.items()
+            n: HistoryPosition(last.incarnation, revision) for n, revision in last.flushed.items()
         },
     )
 
 
 class DivergedDriveGuard:
-    """Rejects drives whose metadata lineage has diverged from the store's, such as a clone's
+    """Rejects drives whose metadata history has diverged from the store's, such as a clone's
     drives.
 
-    Writes the store's list of runs (its lineage) to the accepted drives.
+    Writes the store's list of starts (its lineage) to the accepted drives.
     """
 
     def __init__(
@@ -112,9 +112,9 @@ class DivergedDriveGuard:
         """The last log revision that each drive has flushed during this run, by slot."""
 
     def check(self, root: str, slot: int) -> None:
-        """Verify that a drive's metadata lineage matches the store's.
+        """Verify that a drive's metadata history matches the store's.
 
-        Raises ForeignDriveContent if the lineages have diverged, or if the drive has lost log
+        Raises ForeignDriveContent if the histories have diverged, or if the drive has lost log
         records that it flushed since the store started. Raises OSError if it cannot be read.
         """
         runs = read_lineage(self._files, root, self._cluster_id)
@@ -125,12 +125,12 @@ class DivergedDriveGuard:
         drive = summarize_drive_lineage(self._files, root, slot, self._cluster_id, records)
         if drive is None:
             return
-        now = LineagePosition(REVISION_MAX, REVISION_MAX)
+        now = HistoryPosition(REVISION_MAX, REVISION_MAX)
         is_rejected = (drive.runs, drive.logged) in self._rejected
-        if is_rejected or have_forked(drive, MetadataCopy(None, self._runs, now, now)):
+        if is_rejected or have_diverged(drive, MetadataCopy(None, self._runs, now, now)):
             raise ForeignDriveContent(self._reason)
         # New records would hide the gap from the next start, which must decide if it matters.
-        if flushed is not None and drive.logged < LineagePosition(
+        if flushed is not None and drive.logged < HistoryPosition(
             self._runs[-1].start.incarnation, flushed
         ):
             raise ForeignDriveContent(

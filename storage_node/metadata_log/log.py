@@ -74,7 +74,7 @@ class _LogPiece(NamedTuple):
     data: bytes
 
 
-class _SegmentWindow(NamedTuple):
+class _SegmentChunk(NamedTuple):
     """A chunk of a segment, read from offset `start`.
 
     `data` extends past `length`, so that every record that starts within `length` bytes is
@@ -204,7 +204,7 @@ class _LogAppend:
         target: tuple[int, int],
         flushed: dict[int, int],
     ) -> None:
-        """Prepare the append. Drives that store the record are entered in `flushed` by slot."""
+        """Prepare the append. `flushed` is updated for each drive that stores the record."""
         self._flushed = flushed
         self._node = node
         self._target = target
@@ -352,9 +352,9 @@ def read_last_log_records(
 
     pieces: dict[bytes, dict[int, _LogPiece]] = {}
     records: list[LogRecord] = []
-    for window in islice(_read_windows_backward(files, root, pread), windows_max):
+    for window in islice(_read_chunks_backward(files, root, pread), windows_max):
         is_enough = False
-        for piece in _find_pieces(window, secret):
+        for piece in _find_log_pieces(window, secret):
             record_pieces = pieces.setdefault(piece.key, {})
             record_pieces[piece.number] = piece
             if len(record_pieces) == piece.total:
@@ -375,11 +375,11 @@ def read_last_log_records(
 def read_newest_incarnation(files: FileLayer, root: str, secret: bytes) -> int:
     """Return the metadata generation of a drive's last log records, or 0. Raises OSError."""
     for window in islice(
-        _read_windows_backward(files, root, partial(pread_skipping_bad_blocks, files)),
+        _read_chunks_backward(files, root, partial(pread_skipping_bad_blocks, files)),
         TAIL_WINDOWS_MAX,
     ):
         incarnations = [0]
-        for piece in _find_pieces(window, secret):
+        for piece in _find_log_pieces(window, secret):
             if piece.total == 1:
                 with contextlib.suppress(LogDamaged):
                     incarnations.append(decode_record(piece.data).incarnation)
@@ -395,10 +395,10 @@ def has_only_foreign_log(files: FileLayer, root: str, secret: bytes) -> bool:
     """
     has_pieces = False
     for window in islice(
-        _read_windows_backward(files, root, partial(pread_skipping_bad_blocks, files)),
+        _read_chunks_backward(files, root, partial(pread_skipping_bad_blocks, files)),
         TAIL_WINDOWS_MAX,
     ):
-        if _find_pieces(window, secret):
+        if _find_log_pieces(window, secret):
             return False
         has_pieces = has_pieces or any(_find_records(window, LOG_RECORD_PREFIX))
     return has_pieces
@@ -412,21 +412,21 @@ def find_shards_in_tail(
 
     Unreadable blocks are skipped. Raises OSError.
     """
-    for window in _read_windows_backward(files, root, partial(pread_skipping_bad_blocks, files)):
+    for window in _read_chunks_backward(files, root, partial(pread_skipping_bad_blocks, files)):
         for at, record in _find_records(window, _PUT_RECORD_PREFIX):
             if record.key[:16] in blobs:
                 start = at + HEADER_SIZE_BYTES
                 with contextlib.suppress(ValueError):
                     envelope = decode_envelope(window.data[start : start + record.envelope_length])
                     yield record.key[:16], record.key[16], envelope.k
-        pieces = [piece for piece in _find_pieces(window, secret) if not piece.is_copy]
+        pieces = [piece for piece in _find_log_pieces(window, secret) if not piece.is_copy]
         if any(decode_log_key(piece.key).before < before for piece in pieces):
             return
 
 
-def _read_windows_backward(
+def _read_chunks_backward(
     files: FileLayer, root: str, pread: Callable[[int, int, int], bytes]
-) -> Iterator[_SegmentWindow]:
+) -> Iterator[_SegmentChunk]:
     """Yield a drive's segments in chunks of growing size, starting from the end."""
     size = WINDOW_SIZE_BYTES
     for segment in reversed(list_segments(files, f"{root}/{SEGMENTS}")):
@@ -437,13 +437,13 @@ def _read_windows_backward(
                 start = max(0, end - size)
                 # Read past the window, to complete the records that start inside it.
                 data = pread(fd, end - start + RECORD_SIZE_BYTES_MAX, start)
-                yield _SegmentWindow(data, segment, start, end - start)
+                yield _SegmentChunk(data, segment, start, end - start)
                 end, size = start, min(size * 2, WINDOW_SIZE_BYTES_MAX)
         finally:
             files.close(fd)
 
 
-def _find_records(window: _SegmentWindow, prefix: bytes) -> Iterator[tuple[int, ScannedRecord]]:
+def _find_records(window: _SegmentChunk, prefix: bytes) -> Iterator[tuple[int, ScannedRecord]]:
     at = window.data.find(prefix)
     while 0 <= at < window.length:
         if (window.start + at) % ALIGNMENT == 0:
@@ -453,7 +453,7 @@ def _find_records(window: _SegmentWindow, prefix: bytes) -> Iterator[tuple[int, 
         at = window.data.find(prefix, at + 1)
 
 
-def _find_pieces(window: _SegmentWindow, secret: bytes) -> list[_LogPiece]:
+def _find_log_pieces(window: _SegmentChunk, secret: bytes) -> list[_LogPiece]:
     pieces = []
     for at, record in _find_records(window, LOG_RECORD_PREFIX):
         body = at + HEADER_SIZE_BYTES + record.envelope_length

@@ -17,8 +17,8 @@ from placement.metastore.sqlite.commit_log import (
     LogRecord,
     LogRecordsSinceRevision,
     TermId,
-    follow_log,
     has_changes_discarded_by_log,
+    select_log_records,
 )
 from placement.metastore.sqlite.draft import MetadataDraft
 from placement.metastore.sqlite.log_state import LogPosition, apply_records, read_log_position
@@ -53,7 +53,7 @@ class LogTail:
     """The slot of each drive, by path."""
 
     @property
-    def drives_needed(self) -> int:
+    def missing_drives_needed(self) -> int:
         """Return how many offline drives must come back before the log can be trusted.
 
         The offline drives may hold the only copies of the last records.
@@ -77,11 +77,11 @@ class LogTail:
     def _has_gap(self) -> bool:
         """Return whether the log lacks records in between, which removed drives may have held."""
         place = self.since.place or _NO_TERM
-        return follow_log(self.records, self.since.revision, place, lambda _: True).has_gap
+        return select_log_records(self.records, self.since.revision, place, lambda _: True).has_gap
 
     def follow(self, revision: int, place: TermId) -> LogRecordsSinceRevision:
-        """Return the log records that metadata at `revision` in the log term `place` lacks."""
-        return follow_log(self.records, revision, place, self._are_blobs_readable)
+        """Return the log records that metadata at `revision`, in log section `place`, lacks."""
+        return select_log_records(self.records, revision, place, self._are_blobs_readable)
 
     def _are_blobs_readable(self, record: LogRecord) -> bool:
         """Return whether every blob written with a log record has enough shards to be read."""
@@ -154,8 +154,8 @@ def apply_log_to_metadata_file(
 
     Returns None on success. If the file cannot be updated, returns the position up to which it is
     still valid. `require_drives` raises if too many drives are offline. `has_log` returns whether
-    the drives hold a log of this or a later incarnation. `report_progress` receives messages during
-    a long format upgrade.
+    the drives hold a log of this or a later metadata generation. `report_progress` receives
+    messages during a long format upgrade.
     """
     since = read_log_position(path)
     if since is None or since.place is None:

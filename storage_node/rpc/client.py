@@ -106,7 +106,7 @@ class NodeClient:
     """The priority of background requests."""
 
     is_probe = False
-    """Whether this client's requests are excluded from the node's client traffic."""
+    """Whether this client sends test requests, to which background work does not yield."""
 
     def __init__(
         self,
@@ -348,7 +348,7 @@ class NodeClient:
         return tuple(outcomes)
 
     async def begin_term(self, term: int, first_bytes: range = ALL_BLOB_ID_FIRST_BYTES) -> None:
-        """Announce a keeper's leadership term, falling back to the requests of older nodes.
+        """Announce a new leader's fencing token (`term`), with fallbacks for older nodes.
 
         A node without BEGIN_RANGE_TERM applies the term to all blobs, so it may reject other
         keepers' deletes. An even older node supports neither terms nor `delete_surplus`. Both keep
@@ -364,7 +364,7 @@ class NodeClient:
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]
     ) -> tuple[ShardOutcome, ...]:
-        """Delete up to `BATCH_COUNT_MAX` surplus shards for the repair leader of `term`."""
+        """Delete up to `BATCH_COUNT_MAX` extra shard copies, under the fencing token `term`."""
         message = wire.encode((term, _shard_tuples(shards)))
         reply = await self._call(NodeVerb.DELETE_SURPLUS, message)
         return wire.decode_outcomes(reply.header, len(shards))

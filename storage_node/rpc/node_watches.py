@@ -1,13 +1,13 @@
-"""Tells periodic work that nodes have no drive out of order and no shard to repair."""
+"""Watches the health of nodes, so that periodic jobs can skip polling those without problems."""
 
 from collections.abc import Iterable, Mapping
 
 from placement.runtime.clock import Clock
-from placement.runtime.quiet_watch import QuietWatch
+from placement.runtime.quiet_watch import ChangeWatch
 from storage_node.interface import HEARTBEAT_SECONDS, NodeInterface
 
 
-class _NodeWatch(QuietWatch):
+class _NodeWatch(ChangeWatch):
     def __init__(self, nodes: Mapping[str, NodeInterface], name: str, clock: Clock) -> None:
         super().__init__(clock)
         self._nodes = nodes
@@ -15,7 +15,7 @@ class _NodeWatch(QuietWatch):
         self.heard_at: float | None = None
 
     async def _wait_for_change(self) -> None:
-        self._begin_quiet()
+        self._mark_watching()
         try:
             async for _ in self._nodes[self._name].watch_health():
                 self.heard_at = self._clock.monotonic()
@@ -23,7 +23,7 @@ class _NodeWatch(QuietWatch):
             self.heard_at = None
 
 
-class NodeWatches:
+class NodeHealthWatches:
     """Watches the health of nodes, through one long-running request for each queried node."""
 
     def __init__(self, nodes: Mapping[str, NodeInterface], clock: Clock) -> None:
@@ -31,13 +31,13 @@ class NodeWatches:
         self._clock = clock
         self._watches: dict[str, _NodeWatch] = {}
 
-    def are_quiet_since(self, names: Iterable[str], moment: float) -> bool:
+    def are_healthy_since(self, names: Iterable[str], moment: float) -> bool:
         """Return whether these nodes had no drive or shard problem since a monotonic time."""
         are_quiet = True
         for name in names:
             if name not in self._watches:
                 self._watches[name] = _NodeWatch(self._nodes, name, self._clock)
-            are_quiet &= self._watches[name].is_quiet_since(moment)
+            are_quiet &= self._watches[name].is_unchanged_since(moment)
         return are_quiet
 
     def has_recent_heartbeat(self, name: str) -> bool | None:

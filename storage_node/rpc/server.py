@@ -9,7 +9,7 @@ from placement.ids import BlobId, DriveId
 from placement.rpc.server import Connection, Handler, Request
 from storage_node.background import BackgroundRequests
 from storage_node.drive.committer import NodeBusy
-from storage_node.fencing import TermEnded
+from storage_node.fencing import StaleLeader
 from storage_node.interface import (
     ALL_BLOB_ID_FIRST_BYTES,
     CommitShardRequest,
@@ -103,7 +103,7 @@ def _with_error_frames(handle: Callable[[Request], Awaitable[None]]) -> Handler:
             await handle(request)
         except NodeBusy as error:
             request.fail(NodeErrorCode.BUSY, str(error))
-        except TermEnded as error:
+        except StaleLeader as error:
             request.fail(NodeErrorCode.TERM_IS_OVER, str(error))
         except (ProtocolError, ValueError) as error:
             request.fail(NodeErrorCode.BAD_REQUEST, str(error))

@@ -107,11 +107,11 @@ ShardKeysMessage = tuple[bytes, bytes, int]
 ArrivalsMessage = tuple[dict[DriveId, bytes], int]
 """An ARRIVALS request: a cursor into each drive's list of new shards, and the limit per drive."""
 RangeTermMessage = tuple[int, int, int]
-"""A BEGIN_RANGE_TERM request: a leadership term, and a [start, end) of blob ids' first bytes."""
+"""A request that sets a keeper's fencing token for a [start, end) of blob ids' first bytes."""
 StatMessage = tuple[list[ShardTuple], bool]
 DeleteMessage = list[ShardTuple]
 DeleteSurplusMessage = tuple[int, list[ShardTuple]]
-"""A DELETE_SURPLUS request: the keeper's leadership term and the shards to delete."""
+"""A DELETE_SURPLUS request: the keeper's fencing token and the shards to delete."""
 ListMessage = tuple[bytes, bytes, int, int]
 """A LIST request: (drive, blob, index, limit). An empty blob id lists from the start."""
 

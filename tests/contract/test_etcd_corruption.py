@@ -6,7 +6,7 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.records import ObjectRecord, RecordError, decode, encode
-from gateway.metadata.transactions.blob_groups import garbage_write
+from gateway.metadata.transactions.blob_groups import queue_garbage_put
 from ops.admin.record_checksums import add_checksums
 from ops.config.process_settings import ClusterSettings
 from ops.keeper.gc.garbage import GarbageCollector
@@ -120,7 +120,7 @@ async def test_garbage_is_not_deleted_because_one_member_has_lost_a_reference(
         three_members,
         Put(copy, source.value),
         Put(keys.group_reference_key(record.group, copy), b""),
-        garbage_write(source.key, record, 0),
+        queue_garbage_put(source.key, record, 0),
     )
     flip_bit(three_members, 0, keys.BLOB_GROUP_REFERENCES + record.group)
     async with client_of_first_member(three_members) as store:

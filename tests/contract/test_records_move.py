@@ -16,7 +16,7 @@ from ops.admin.records_move.copying import CopyDiffers, WrongDatabase
 from ops.admin.records_move.progress import read_progress
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
-from ops.rebuild.empty_database import prepare_records
+from ops.rebuild.empty_database import prepare_metastore
 from ops.rebuild.restore import RebuildIdentity
 from ops.store.map_store import MapStore
 from ops.store.metadata_age import DeletionGuard, hold_deletion
@@ -302,7 +302,7 @@ async def test_an_empty_database_is_started_only_while_a_rebuild_waits(rig: Rig)
     )
 
     async def take_over_for_rebuild(cluster_id: bytes) -> None:
-        await prepare_records(rig.etcd, records, RebuildIdentity(cluster_id, 7, CLUSTER_KEY))
+        await prepare_metastore(rig.etcd, records, RebuildIdentity(cluster_id, 7, CLUSTER_KEY))
 
     async with rig.database.connection() as connection:
         await connection.execute("TRUNCATE ostraka.log")

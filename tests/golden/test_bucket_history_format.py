@@ -21,7 +21,7 @@ from gateway.metadata.limit_records import StoreSettings
 from gateway.metadata.records import BucketRecord, decode, encode
 from ops.admin.bucket_history.deleted_buckets import DeletedBucketService
 from ops.store.map_store import MapStore
-from ops.store.time.rules import ForwardStep, StoreTime
+from ops.store.time.rules import ForwardClockStep, StoreTime
 from placement.balance import balance_map
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import DriveId, Epoch, Slot
@@ -88,7 +88,7 @@ async def test_a_stored_deleted_bucket_comes_back_without_the_thiefs_changes():
 def test_the_stored_time_is_readable() -> None:
     state = decode(StoreTime, DELETED[keys.STORE_TIME])
     assert (state.uptime_ns, state.time_ns, state.unconfirmed_ns, state.jump_ns) == (1, 2, 5, 8)
-    assert state.steps == (ForwardStep(start_ns=13, end_ns=14, size_ns=15),)
+    assert state.steps == (ForwardClockStep(start_ns=13, end_ns=14, size_ns=15),)
 
 
 def test_only_a_bucket_with_history_is_closed_to_earlier_releases() -> None:

@@ -17,7 +17,7 @@ from ops.health.inputs import HealthInputs, ObservedDatabase, ObservedEtcdState
 from ops.health.keeper_findings import keeper_findings_of
 from ops.health.result import Health, State
 from ops.keeper.job_status import read_job_statuses
-from ops.keeper.repair.node_runs import NodeRuns
+from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.store.clients import Clients
 from placement.errors import MetastoreUnavailable
 from placement.failure_margins import margins_of
@@ -159,7 +159,9 @@ async def _observe(clients: Clients, canary: Canary) -> HealthInputs:
         reports=reports,
         keeper=keeper_findings_of(jobs),
         registered_drives=list(clients.member.view.drives.values()),
-        node_runs=NodeRuns.from_records(clients.member.view.nodes, clients.member.view.drives),
+        node_runs=NodeProcessIds.from_records(
+            clients.member.view.nodes, clients.member.view.drives
+        ),
         canary=canary.result(),
     )
 

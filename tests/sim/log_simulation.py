@@ -129,7 +129,7 @@ class LogSimulation:
         """Recover the metadata from the log, as `serve` does before it opens the database."""
 
         def require_drives(found: log_recovery.LogTail) -> None:
-            if found.drives_needed:
+            if found.missing_drives_needed:
                 raise _TooFewDrives
 
         def is_begun() -> bool:
@@ -199,7 +199,7 @@ class LogSimulation:
         for number, report in enumerate(self.node.reports()):
             if any(report.drive):
                 self.ids[number] = report.drive
-        self.unconfirmed_blobs = self.owner.unconfirmed_blobs()
+        self.possibly_torn_blobs = self.owner.possibly_torn_blobs()
         log = MetadataLog(self.node, SECRET, COPIES, DRIVES)
         if first is not None:
             await self.owner.txn(first)
@@ -349,7 +349,7 @@ class LogSimulation:
             if is_there and number in self.blobs:
                 await self._check_blob(self.blobs[number])
                 if (
-                    self.blobs[number] in self.unconfirmed_blobs
+                    self.blobs[number] in self.possibly_torn_blobs
                 ):  # it may lack copies before it is repaired
                     del self.blobs[number]
 

@@ -154,7 +154,7 @@ def flushes_are_skipped(patch: Patch) -> None:
 
 def terms_are_ignored(patch: Patch) -> None:
     """Ignore log terms, so that recovery can overturn the result of an earlier recovery."""
-    follow = log_recovery.follow_log  # type: ignore[attr-defined]
+    follow = log_recovery.select_log_records  # type: ignore[attr-defined]
 
     def flat(found: Any, revision: int, place: Any, *rest: Any) -> Any:
         import msgspec
@@ -163,7 +163,7 @@ def terms_are_ignored(patch: Patch) -> None:
         end = follow(same, revision, place._replace(term=0), *rest)
         return end._replace(newest=place)
 
-    patch.setattr(log_recovery, "follow_log", flat)
+    patch.setattr(log_recovery, "select_log_records", flat)
 
 
 def missing_shards_are_ignored(patch: Patch) -> None:
@@ -173,7 +173,7 @@ def missing_shards_are_ignored(patch: Patch) -> None:
 
 def failed_batches_are_not_voided(patch: Patch) -> None:
     """Leave a batch in the log although one of its shards failed."""
-    patch.setattr(DriveLogWriter, "void_last_record", lambda self, revision, then: then())
+    patch.setattr(DriveLogWriter, "cancel_last_record", lambda self, revision, then: then())
 
 
 def one_copy(patch: Patch) -> None:

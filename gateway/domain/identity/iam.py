@@ -62,7 +62,7 @@ class IamError(Exception):
     """An IAM request was rejected and changed nothing. `message` is sent to the client.
 
     `subject` is the type of thing at fault, for which MinIO's admin API has separate error codes.
-    It is the `word` of an `EntityKind`, one of the two subjects below, or empty.
+    It is the `word` of an `EntityKind`, a `*_SUBJECT` constant, or empty.
     """
 
     def __init__(self, code: IamErrorCode, message: str, subject: str = "") -> None:
@@ -237,7 +237,7 @@ def check_inline_policy_sizes(kind: EntityKind, sizes: int) -> None:
         )
 
 
-def read_identity_policy(document: str) -> Policy:
+def parse_identity_policy(document: str) -> Policy:
     """Parse the policy of a user, group, role or session.
 
     Raises IamError (MalformedPolicyDocument).
@@ -248,7 +248,7 @@ def read_identity_policy(document: str) -> Policy:
         raise IamError(IamErrorCode.MALFORMED_POLICY, error.identity_message) from error
 
 
-def read_trust_policy(document: str) -> Policy:
+def parse_trust_policy(document: str) -> Policy:
     """Parse a role's trust policy. Raises IamError (MalformedPolicyDocument)."""
     if policy_size(document) > TRUST_POLICY_SIZE_MAX:
         raise limit_exceeded_error("ACLSizePerRole", TRUST_POLICY_SIZE_MAX)

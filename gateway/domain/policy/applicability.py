@@ -152,7 +152,7 @@ def _check_resources(statement: Statement) -> None:
 
 
 def _missing_resource_fault(pattern: Pattern) -> Fault:
-    """Return the fault of an action pattern that fits none of its statement's resources."""
+    """Return the error details for an action that applies to none of its statement's resources."""
     actions = list(_matching_actions(pattern))
     if any(map(is_object_action, actions)):
         return Fault(Problem.NEEDS_OBJECT_RESOURCE, "Resource", pattern.text)

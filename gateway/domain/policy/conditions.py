@@ -93,7 +93,7 @@ class Condition(msgspec.Struct, frozen=True):
         return any(agree) is not self.negated
 
 
-def read_conditions(
+def parse_conditions(
     block: object, *, variables: bool, foreign: bool = False
 ) -> tuple[Condition, ...]:
     """Parse a statement's Condition block. Raises MalformedPolicy.
@@ -195,7 +195,7 @@ _VALUE_EXAMPLES: Final = {
     "binary": ("dGV4dA==",),
     "arn": ("arn:aws:iam::000000000000:user/NAME",),
 }
-"""Valid values for each family of operators, by a part of the operators' lower-case names."""
+"""Example values for error messages, keyed by a substring of the lower-case operator name."""
 _OPERATORS: Final[Mapping[str, ConditionOperator]] = {
     name.lower(): rule for name, rule in OPERATORS.items()
 }

@@ -12,7 +12,7 @@ from typing import Final
 from gateway.domain.policy.conditions import (
     MISSING_SERVICE_PREFIX_MESSAGE,
     Condition,
-    read_conditions,
+    parse_conditions,
 )
 from gateway.domain.policy.errors import (
     LEGACY_PARSING_MESSAGE,
@@ -84,7 +84,7 @@ class Policy:
 
     statements: tuple[Statement, ...]
     is_from_minio: bool = False
-    """Whether the Id is `MINIO_RULES_ID`, which selects the MinIO rules that no statement can express."""
+    """Whether the policy was translated from MinIO, so MinIO's implicit permissions apply too."""
 
 
 def read_bucket_policy(text: bytes, bucket: str) -> Policy:
@@ -272,7 +272,7 @@ def _parse_statement(
         negates_actions=other_actions,
         resources=resources,
         negates_resources=other_resources,
-        conditions=read_conditions(
+        conditions=parse_conditions(
             given.get("Condition", {}),
             variables=variables,
             foreign=not (with_principals and with_resources),
@@ -290,7 +290,7 @@ def _missing_field_error(
 def _uses_negated_element(
     given: dict[str, object], name: str, negation: str, identity_message: str, *, more: str = ""
 ) -> bool:
-    """Require exactly one of `name` and `negation`, and return whether it is the negation.
+    """Return whether a statement uses, say, NotAction instead of Action. Require exactly one.
 
     If both are missing, `identity_message` is IAM's error and `more` is appended to S3's.
     """

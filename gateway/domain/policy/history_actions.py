@@ -24,7 +24,7 @@ HISTORY_REQUIREMENTS: Final = {
     "s3:GetBucketLocation": (READ_BUCKET_HISTORY,),
     READ_BUCKET_CHANGES: (READ_BUCKET_CHANGES, "s3:ListBucket", "s3:ListBucketVersions"),
 }
-"""Maps a request's action to the action that must be allowed, and others that must not be denied."""
+"""Maps an S3 action to the history action that it needs, and actions that must not be denied."""
 
 ORDINARY_READ_ACTIONS: Final = (
     frozenset(HISTORY_REQUIREMENTS).union(*HISTORY_REQUIREMENTS.values()) - HISTORY_ACTIONS
@@ -33,7 +33,7 @@ ORDINARY_READ_ACTIONS: Final = (
 
 
 def may_grant_history(statement: Statement, action: str) -> bool:
-    """Return whether an Allow that covers a history action grants it.
+    """Return whether an Allow that matches a history action may grant access to bucket history.
 
     It needs a pattern that matches only history actions, or must allow all ordinary reads too.
     """
@@ -41,13 +41,14 @@ def may_grant_history(statement: Statement, action: str) -> bool:
     if all(statement.actions.matches(each) is not is_negated for each in ORDINARY_READ_ACTIONS):
         return True
     return not is_negated and any(
-        pattern.matches(action, resolve_no_variables) and _matches_only_history(pattern.text)
+        pattern.matches(action, resolve_no_variables)
+        and _matches_only_history_actions(pattern.text)
         for pattern in statement.actions
     )
 
 
 @lru_cache(maxsize=256)
-def _matches_only_history(text: str) -> bool:
+def _matches_only_history_actions(text: str) -> bool:
     pattern = Pattern(text, variables=False, ignore_case=True)
     others = S3_ACTIONS - HISTORY_ACTIONS
     return not any(pattern.matches(action, resolve_no_variables) for action in others)

@@ -38,7 +38,7 @@ def named_folders(policies: Iterable[Policy], lookup: VariableLookup) -> list[Fo
                 continue
             if has_wildcard and _covers_objects(statement):
                 folders.add(Folder(bucket, prefix))
-            elif not slash and _covers(statement, "s3:ListBucket"):
+            elif not slash and _matches_action(statement, "s3:ListBucket"):
                 listable.add(bucket)
     listable -= {folder.bucket for folder in folders}
     return sorted((*folders, *(Folder(bucket, "") for bucket in listable)))[:FOLDERS_MAX]
@@ -58,7 +58,7 @@ def has_bucket_wildcard(policies: Iterable[Policy], lookup: VariableLookup) -> b
 def may_allow(policies: Sequence[Policy], action: str) -> bool:
     """Return whether a statement allows the action somewhere, and none denies it everywhere."""
     statements = [
-        each for policy in policies for each in policy.statements if _covers(each, action)
+        each for policy in policies for each in policy.statements if _matches_action(each, action)
     ]
     return any(each.allows for each in statements) and not any(map(_always_denies, statements))
 
@@ -70,12 +70,12 @@ def _always_denies(statement: Statement) -> bool:
 
 
 def _covers_objects(statement: Statement) -> bool:
-    return _covers(statement, "s3:GetObject") or _covers(statement, "s3:PutObject")
+    return _matches_action(statement, "s3:GetObject") or _matches_action(statement, "s3:PutObject")
 
 
 def _allow_statements(policies: Iterable[Policy]) -> Iterator[Statement]:
     return (each for policy in policies for each in policy.statements if each.allows)
 
 
-def _covers(statement: Statement, action: str) -> bool:
+def _matches_action(statement: Statement, action: str) -> bool:
     return statement.actions.matches(action) is not statement.negates_actions

@@ -1,4 +1,4 @@
-"""Finds misspelled actions in the statements that take permissions away.
+"""Finds misspelled actions in Deny statements and in the NotAction of Allow statements.
 
 AWS accepts such a policy, and the misspelled action then restricts nothing.
 """

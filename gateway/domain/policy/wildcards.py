@@ -23,7 +23,7 @@ def normalize_condition_key(name: str) -> str:
 
 
 def resolve_no_variables(name: str) -> None:
-    """Resolve no policy variables. This is the lookup for text that has no request."""
+    """Return None for every policy variable, to match patterns outside of any request."""
 
 
 class Glob:

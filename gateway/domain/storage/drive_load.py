@@ -21,7 +21,7 @@ RECOVERED_MARGIN_SECONDS = 0.008
 """A drive recovers once its expected read time is below average × factor + this time."""
 SKIP_COPY_LATENCY_FACTOR = 2.0
 SKIP_COPY_MARGIN_SECONDS = 0.002
-"""The first copy is skipped if its expected read time exceeds another's × factor + this time."""
+"""A read avoids the preferred copy if its expected latency exceeds another's × factor + this."""
 ASSUMED_READ_BYTES_PER_SECOND = 100e6
 """The assumed transfer rate for bytes in flight, which is that of a slow disk."""
 IDLE_DECAY = 0.8
@@ -30,7 +30,7 @@ So is the load that its node reported, while no newer report arrives."""
 _DRIVE_WEIGHT, _OVERALL_WEIGHT = 1 / 8, 1 / 64
 """The weight of one sample in the moving averages of one drive and of all drives."""
 _OUTLIER_FACTOR = 4.0
-"""In the average of all drives, a sample is capped at this multiple of that average."""
+"""Caps a latency sample at this multiple of the all-drive average before it is averaged in."""
 
 
 class _DriveLoad(msgspec.Struct):
@@ -38,8 +38,8 @@ class _DriveLoad(msgspec.Struct):
     outstanding_bytes: int = 0
     latency_seconds: float = 0.0
     reported_in_flight: float = 0.0
-    is_reported: bool = False
-    """Whether `reported_in_flight` was reported since the last call of `decay`."""
+    has_recent_report: bool = False
+    """Whether the node has reported this drive's load since the last once-a-second `decay`."""
     samples: int = 0
     """Number of latency samples since the last call of `decay`."""
 
@@ -72,7 +72,7 @@ class DriveLoads:
         if is_sample:
             state.samples += 1
             state.latency_seconds += (seconds - state.latency_seconds) * _DRIVE_WEIGHT
-            self._update_loaded_flag(drive, state)
+            self._update_overloaded_flag(drive, state)
         state.outstanding -= 1
         state.outstanding_bytes -= size_bytes
         # The average leaves out the loaded drives, unless they are no longer the exception.
@@ -86,7 +86,7 @@ class DriveLoads:
         state = self._drives.get(drive)
         if state is None:
             state = self._drives[drive] = _DriveLoad()
-        state.reported_in_flight, state.is_reported = reported_in_flight, True
+        state.reported_in_flight, state.has_recent_report = reported_in_flight, True
 
     @property
     def is_reading(self) -> bool:
@@ -101,10 +101,10 @@ class DriveLoads:
         for drive, state in self._drives.items():
             if not state.samples:
                 state.latency_seconds *= IDLE_DECAY
-            if not state.is_reported:
+            if not state.has_recent_report:
                 state.reported_in_flight *= IDLE_DECAY
-            state.samples, state.is_reported = 0, False
-            self._update_loaded_flag(drive, state)
+            state.samples, state.has_recent_report = 0, False
+            self._update_overloaded_flag(drive, state)
 
     def expected_read_seconds(self, drive: DriveId) -> float:
         """Return the expected duration of the next read from a drive."""
@@ -126,7 +126,7 @@ class DriveLoads:
         second = self.expected_read_seconds(drives[other])
         return other if first > SKIP_COPY_LATENCY_FACTOR * second + SKIP_COPY_MARGIN_SECONDS else 0
 
-    def _update_loaded_flag(self, drive: DriveId, state: _DriveLoad) -> None:
+    def _update_overloaded_flag(self, drive: DriveId, state: _DriveLoad) -> None:
         wait = _expected_read_seconds(state)
         if drive in self.loaded:
             if wait < RECOVERED_LATENCY_FACTOR * self._usual_seconds + RECOVERED_MARGIN_SECONDS:

@@ -11,11 +11,11 @@ ENTRIES_MAX = 2_000_000
 metadata.
 """
 DELAY_SECONDS_MAX = 1.0
-"""The longest delay, which is short compared with a write's time limit for committing."""
+"""The longest that a garbage backlog delays a write. It is well below the commit deadline."""
 
 
 def commit_delay_seconds(waiting: int, slowed: int, most: int) -> float | None:
-    """Return the delay for a commit that brings the backlog to `waiting`, or None to reject it."""
+    """Return how long to delay a write with `waiting` garbage entries, or None to reject it."""
     if waiting > most:
         return None
     return DELAY_SECONDS_MAX * max(waiting - slowed, 0) / (most - slowed)

@@ -10,14 +10,14 @@ NEW_KEY_THRESHOLD = 8
 one repeats the write, so mixed workloads should rarely reach this.
 """
 LOCAL_NEW_KEY_THRESHOLD = 64
-"""The threshold when the metadata is a local file. A read then costs about a twentieth of a write,
-so guesses must be wrong less often than that.
+"""Consecutive new keys after which the next is assumed new, if the metadata is a local file. A read
+then costs about a twentieth of a write, so guesses must be wrong less often than that.
 """
 BUCKETS_MAX = 10_000
 
 
 class NewKeyPrediction:
-    """Predicts whether a bucket's next key is new, from the new keys since its last overwrite."""
+    """Predicts that a write will create a new key if the bucket's recent writes all did."""
 
     def __init__(self, threshold: int = NEW_KEY_THRESHOLD) -> None:
         self.threshold = threshold

@@ -17,7 +17,7 @@ def nodes_polled_per_round(nodes: int) -> int:
 
 
 class PollSchedule:
-    """Chooses the nodes of each round. Processes with different `start` poll different nodes."""
+    """Chooses which nodes to poll in each round. `start` staggers the rotation among processes."""
 
     def __init__(self, start: int) -> None:
         self._position = start

@@ -79,7 +79,7 @@ class ReadPlan:
         self._late: set[ShardSource] = set()
 
     def begin(self, wanted: Sequence[int]) -> None:
-        """Start a batch of stripes, which needs these data shards or else any k shards."""
+        """Start reading a batch of stripes, from the `wanted` data shards or else any k shards."""
         self._wanted = tuple(wanted)
         self._searched = False
         self._good = set()

@@ -37,7 +37,7 @@ class WritePlan:
     node: str = ""
     """The node that has all the target drives, or "" if they are on several nodes."""
     preferred: tuple[MapDrive, ...] = ()
-    """The drives that the partition's order prefers, whether or not they are writable."""
+    """The drives that placement ranks first for this blob, whether or not they are writable."""
     avoided_slots: tuple[Slot, ...] = ()
     """The preferred drives that are writable but slow, and whose shards go to spares."""
 
@@ -62,7 +62,7 @@ def scheme_for_blob_size(wanted: Scheme, size_bytes: int) -> Scheme:
 def plan_write(
     target: Scheme, scheme: Scheme, order: Sequence[MapDrive], writable: Collection[Slot]
 ) -> WritePlan:
-    """Choose the drives for a blob that should be stored under `target`.
+    """Choose the drives for a blob whose desired erasure-coding scheme is `target`.
 
     `scheme` is the widest form of `target` that fits. `order` must contain at least that many
     writable drives.
@@ -72,7 +72,9 @@ def plan_write(
     if left_out:
         spare = (drive for drive in islice(order, scheme.width, None) if drive.slot in writable)
         targets = tuple([drive if drive.slot in writable else next(spare) for drive in preferred])
-    return WritePlan(scheme, targets, left_out, scheme.k < target.k, _sole_node(targets), preferred)
+    return WritePlan(
+        scheme, targets, left_out, scheme.k < target.k, _common_node(targets), preferred
+    )
 
 
 def avoid_slow_drives(
@@ -94,11 +96,11 @@ def avoid_slow_drives(
         if len(chosen) == scheme.width:
             spares = iter(chosen[-len(avoided) :])
             targets = tuple([next(spares) if d.slot in slow else d for d in plan.targets])
-            return replace(plan, targets=targets, node=_sole_node(targets), avoided_slots=avoided)
+            return replace(plan, targets=targets, node=_common_node(targets), avoided_slots=avoided)
     return plan
 
 
-def _sole_node(drives: Sequence[MapDrive]) -> str:
+def _common_node(drives: Sequence[MapDrive]) -> str:
     nodes = {drive.node for drive in drives}
     return nodes.pop() if len(nodes) == 1 else ""
 

@@ -30,7 +30,7 @@ from placement.metastore.interface import Metastore, prefix_end
 from placement.runtime.clock import Clock
 
 CHANGES_MAX: Final = 1000
-"""Maximum number of changes that one read examines, or that one long poll filters out."""
+"""Maximum number of changes that one read examines, or that a long poll skips before it ends."""
 _WATCH_START_SECONDS: Final = 0.25
 _NUMBERING_PAUSES_SECONDS: Final = (0.25, 0.5, 1.0)
 _TIMESTAMP_SKEW_US_MAX: Final = 60_000_000
@@ -50,7 +50,7 @@ class Cursor(NamedTuple):
     """A position in a bucket's change feed. `number` is the number of the next change.
 
     `previous_us` is the time of the change before it, or 0 if that is unknown. It reveals metadata
-    that was restored with other tools than Ostraka's, which keeps its incarnation and reuses numbers.
+    restored by external tools, which reuses change numbers without changing `incarnation`.
     """
 
     bucket_id: bytes
@@ -97,15 +97,15 @@ class FeedPage(msgspec.Struct, frozen=True):
     more: bool
 
 
-class FeedRead(NamedTuple):
+class FeedReadResult(NamedTuple):
     """A page of the feed, and the revision of the metadata store at which it was read."""
 
     page: FeedPage
     revision: int
 
 
-class FeedScan(NamedTuple):
-    """A `FeedRead` whose changes and cursor are not formatted."""
+class RawFeedPage(NamedTuple):
+    """A page of the change feed as stored records, before it is formatted for the client."""
 
     changes: list[Change]
     cursor: Cursor
@@ -124,7 +124,7 @@ class ChangeFilter(NamedTuple):
     shows_requesters: bool = False
 
     def matches(self, change: Change) -> bool:
-        """Return whether to show a change. Followers of a cursor expect only changes to keys."""
+        """Return whether a change passes the filter. Settings changes need `since_us` set."""
         if change.key:
             is_included = change.key.startswith(self.prefix)
         else:
@@ -176,13 +176,13 @@ class ChangeFeed:
         self._wanted = wanted
 
     async def seek(self, instant: Instant) -> Cursor:
-        """Return a cursor shortly before the first change after an instant, or the oldest one."""
+        """Return a cursor that precedes all unexpired changes made after `instant`."""
         number = await self._changes.seek_change_number(self._entry, instant)
         number = max(number, await self._changes.start(self._entry))
-        incarnation = await self._read_incarnation()
+        incarnation = await self._read_cluster_incarnation()
         return Cursor(self._entry.bucket_id, self._started_us, incarnation, number, 0)
 
-    async def read(self, cursor: Cursor | None, limit: int) -> FeedRead:
+    async def read(self, cursor: Cursor | None, limit: int) -> FeedReadResult:
         """Return up to `limit` changes after the cursor. Without one, return the current cursor.
 
         Raises CursorInvalid, CursorExpired, BucketHistoryOff, NoSuchBucket, or ChangesNotNumbered
@@ -194,9 +194,9 @@ class ChangeFeed:
             _to_feed_change(each, is_versioned=is_versioned, with_requester=is_admin)
             for each in changes
         ]
-        return FeedRead(FeedPage(described, format_cursor(cursor), more), revision)
+        return FeedReadResult(FeedPage(described, format_cursor(cursor), more), revision)
 
-    async def scan(self, cursor: Cursor | None, limit: int) -> FeedScan:
+    async def scan(self, cursor: Cursor | None, limit: int) -> RawFeedPage:
         """Return up to `limit` changes after the cursor, as unformatted stored records."""
         for seconds in _NUMBERING_PAUSES_SECONDS:
             with suppress(ChangesNotNumbered):
@@ -204,31 +204,31 @@ class ChangeFeed:
             await self._clock.sleep(seconds)
         return await self._read(cursor, limit)
 
-    async def scan_back(self, cursor: Cursor | None, oldest: int) -> FeedScan:
+    async def scan_back(self, cursor: Cursor | None, oldest: int) -> RawFeedPage:
         """Examine up to `CHANGES_MAX` changes before a cursor, or else the newest changes.
 
         The result has the cursor before them. `more` is false once that reaches the number `oldest`.
         """
         cursor = cursor or (await self.scan(None, 1)).cursor
-        self._require_cursor_of_this_history(cursor, await self._read_incarnation())
+        self._require_cursor_of_this_history(cursor, await self._read_cluster_incarnation())
         first = max(cursor.number - CHANGES_MAX, oldest)
         changes, start = await self._changes.between(self._entry, first, cursor.number)
         matching = list(filter(self._wanted.matches, changes))
         cursor = cursor._replace(number=first, previous_us=0)
-        return FeedScan(matching, cursor, more=start == first > oldest)
+        return RawFeedPage(matching, cursor, more=start == first > oldest)
 
-    async def _read(self, cursor: Cursor | None, limit: int) -> FeedScan:
-        incarnation = await self._read_incarnation()
+    async def _read(self, cursor: Cursor | None, limit: int) -> RawFeedPage:
+        incarnation = await self._read_cluster_incarnation()
         if cursor is None:
             number = await self._changes.end(self._entry)
-            previous, batch = await self._read_with_previous(number, 1)
+            previous, batch = await self._read_with_prior_change(number, 1)
             previous_us = 0 if previous is None else previous.time_us
             cursor = Cursor(
                 self._entry.bucket_id, self._started_us, incarnation, number, previous_us
             )
-            return FeedScan([], cursor, False, batch.revision)
+            return RawFeedPage([], cursor, False, batch.revision)
         self._require_cursor_of_this_history(cursor, incarnation)
-        previous, batch = await self._read_with_previous(
+        previous, batch = await self._read_with_prior_change(
             cursor.number, CHANGES_MAX if self._wanted.prefix else limit
         )
         if previous is not None and cursor.previous_us not in (0, previous.time_us):
@@ -252,9 +252,9 @@ class ChangeFeed:
             more = (
                 more and not self._wanted.until_us + _TIMESTAMP_SKEW_US_MAX < earliest_us <= now_us
             )
-        return FeedScan(matching, cursor, more, batch.revision)
+        return RawFeedPage(matching, cursor, more, batch.revision)
 
-    async def _read_incarnation(self) -> int:
+    async def _read_cluster_incarnation(self) -> int:
         (found,) = await self._metastore.get_many([membership.CLUSTER])
         if found is None:
             return 0
@@ -270,10 +270,10 @@ class ChangeFeed:
         if cursor.started_us != self._started_us:
             raise CursorExpired("the bucket's history was turned off and on")
 
-    async def _read_with_previous(
+    async def _read_with_prior_change(
         self, number: int, limit: int
     ) -> tuple[Change | None, ChangeBatch]:
-        """Return the change before `number` unless it has expired, and the changes from there."""
+        """Return change `number` - 1 (None if expired), and the changes from `number` on."""
         previous = None
         if number:
             with suppress(BucketHistoryExpired):
@@ -313,7 +313,7 @@ class ChangeFeed:
                 watch.result()
 
     async def _watch_from_now_briefly(self) -> None:
-        """Watch new commits briefly, as etcd can take 100 ms to start a watch in the past."""
+        """Watch new commits while the main watch catches up, which can take etcd 100 ms."""
         try:
             async with asyncio.timeout(_WATCH_START_SECONDS):
                 await self._watch(0)
@@ -321,7 +321,7 @@ class ChangeFeed:
             await asyncio.Future()  # The other watch has begun, so leave the rest to it.
 
     async def _watch(self, start_revision: int) -> None:
-        start, skipped = history_keys.pending_prefix(self._entry.bucket_id), 0
+        start, skipped = history_keys.pending_changes_prefix(self._entry.bucket_id), 0
         watch = self._metastore.watch(start, prefix_end(start), start_revision=start_revision)
         with suppress(MetastoreUnavailable, RevisionCompacted):
             async with aclosing(watch) as batches:  # type: ignore[type-var]

@@ -34,11 +34,11 @@ from placement.metastore.interface import (
 from placement.runtime.attempts import Attempts
 
 PENDING_TRANSACTIONS_MAX: Final = 5000
-"""Maximum number of transactions not yet sequenced by the keeper that a reader sequences itself."""
+"""Maximum backlog of transactions without sequence numbers at which changes can still be read."""
 
 
 class ChangeBatch(NamedTuple):
-    """Consecutive changes, which end before `next_number`. `more` means that others follow.
+    """Consecutive changes up to sequence number `next_number`. `more` means that others follow.
 
     Changes that the batch does not know of are committed after `revision`.
     """
@@ -61,7 +61,7 @@ class BucketChanges:
         self._buckets = buckets
 
     async def _read(self, entry: BucketEntry, request: Range) -> tuple[HistoryHead, RangeResult]:
-        """Read a key range and the `HistoryHead`, checking that history was not restarted."""
+        """Read a key range and the history's counters. Raise if history was turned off and on."""
         bucket, head, result = await self._metastore.read(
             (Range(entry.key), Range(history_keys.head_key(entry.bucket_id)), request)
         )
@@ -73,17 +73,17 @@ class BucketChanges:
         return decode_head(first_or_none(head)), result
 
     async def _read_pending_keys(self, entry: BucketEntry) -> tuple[HistoryHead, RangeResult]:
-        prefix = history_keys.pending_prefix(entry.bucket_id)
+        prefix = history_keys.pending_changes_prefix(entry.bucket_id)
         request = Range(prefix, prefix_end(prefix), limit=PENDING_TRANSACTIONS_MAX, keys_only=True)
         return await self._read(entry, request)
 
     async def start(self, entry: BucketEntry) -> int:
-        """Return the number of the first change that has not expired."""
+        """Return the sequence number of the bucket's oldest unexpired change."""
         head, _ = await self._read(entry, Range(entry.key, keys_only=True))
         return head.first_number
 
     async def end(self, entry: BucketEntry) -> int:
-        """Return the number that the next change will get. Raises ChangesNotNumbered."""
+        """Return the sequence number of the bucket's next change. Raises ChangesNotNumbered."""
         head, pending = await self._read_pending_keys(entry)
         return _next_change_number(entry, head, pending)
 
@@ -95,7 +95,7 @@ class BucketChanges:
         The batch is empty only if there is no such change yet. `with_expired` also admits expired
         numbers. A batch then has what snapshots keep of a whole page, which may be nothing.
         """
-        attempts = Attempts(_not_numbered_error(entry))
+        attempts = Attempts(_changes_not_numbered_error(entry))
         while await attempts.next():
             head, found = await self._read(entry, _range_of_page_with_change(entry, number))
             if number < head.first_number:
@@ -103,12 +103,12 @@ class BucketChanges:
                     raise BucketHistoryExpired(
                         f"the changes of bucket {entry.name!r} after this cursor have expired"
                     )
-                return _batch_of_expired_page(head, found)
+                return _changes_kept_for_snapshots(head, found)
             if number < head.next_number:
                 changes = _changes_of_page(first_or_none(found), number)[:limit]
                 # Pending changes were not read, so they may follow even the last page.
                 return ChangeBatch(changes, number + len(changes), True, found.revision)
-            batch = await self._try_read_pending(entry, number, limit)
+            batch = await self._try_read_pending_changes(entry, number, limit)
             if batch is not None:
                 return batch
 
@@ -131,10 +131,10 @@ class BucketChanges:
             changes += batch.changes
         return changes, first
 
-    async def _try_read_pending(
+    async def _try_read_pending_changes(
         self, entry: BucketEntry, number: int, limit: int
     ) -> ChangeBatch | None:
-        """Return pending changes from `number` on, or None if the keeper has just moved them."""
+        """Read queued changes from `number` on, or None if they just moved to the change log."""
         head, pending = await self._read_pending_keys(entry)
         if number < head.next_number:
             return None
@@ -182,11 +182,11 @@ class BucketChanges:
 
 def _range_of_page_with_change(entry: BucketEntry, number: int) -> Range:
     """Return the key range that reads the page holding change `number`, or else the next page."""
-    end = prefix_end(history_keys.pages_prefix(entry.bucket_id))
-    return Range(history_keys.page_key(entry.bucket_id, number) + b"\x00", end, limit=1)
+    end = prefix_end(history_keys.change_pages_prefix(entry.bucket_id))
+    return Range(history_keys.change_page_key(entry.bucket_id, number) + b"\x00", end, limit=1)
 
 
-def _batch_of_expired_page(head: HistoryHead, found: RangeResult) -> ChangeBatch:
+def _changes_kept_for_snapshots(head: HistoryHead, found: RangeResult) -> ChangeBatch:
     for kv in found.kvs:
         end_number = history_keys.end_number_of_page(kv.key)
         if end_number <= head.first_number:
@@ -211,13 +211,13 @@ def _decode_pending_changes(found: Sequence[KeyValue]) -> list[Change]:
 
 def _next_change_number(entry: BucketEntry, head: HistoryHead, pending: RangeResult) -> int:
     if pending.more:
-        raise _not_numbered_error(entry)
+        raise _changes_not_numbered_error(entry)
     return head.next_number + sum(
         history_keys.change_count_of_pending_key(kv.key) for kv in pending.kvs
     )
 
 
-def _not_numbered_error(entry: BucketEntry) -> ChangesNotNumbered:
+def _changes_not_numbered_error(entry: BucketEntry) -> ChangesNotNumbered:
     return ChangesNotNumbered(
         f"the keeper has not numbered the latest changes of bucket {entry.name!r} yet; try again"
     )

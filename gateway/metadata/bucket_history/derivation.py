@@ -1,4 +1,4 @@
-"""Derives a transaction's changes, and the writes that record them, from the keys that it writes.
+"""Works out which objects a transaction changes, and builds the writes for bucket history.
 
 No commit path describes its own changes, so the history cannot disagree with what was committed.
 """
@@ -19,7 +19,7 @@ from gateway.metadata.history_format.history_records import (
 )
 from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.records import ObjectRecord, UnreadableRecord, encode
-from gateway.metadata.transactions.blob_groups import build_wide_txn
+from gateway.metadata.transactions.blob_groups import build_nested_txn
 from gateway.metadata.unreadable import record_or_placeholder
 from placement.metastore.interface import (
     Compare,
@@ -44,7 +44,7 @@ _UPDATABLE_FIELDS = (
 )
 _AFTER_ALL_INSTANTS = b"\xff" * keys.INSTANT_SIZE_BYTES
 _EMPTY_DAMAGED_RECORD = b"\xff"
-"""Stands in for a damaged record without any bytes, which would read as `NO_OBJECT`."""
+"""Saved in history for a corrupt, zero-length record, as an empty value means "no object"."""
 
 
 class DerivedChange(msgspec.Struct, frozen=True, gc=False):
@@ -60,7 +60,7 @@ class DerivedChange(msgspec.Struct, frozen=True, gc=False):
 
 
 def flatten(operations: tuple[Operation, ...]) -> tuple[Operation, ...]:
-    """Return a transaction's operations, with those of `build_wide_txn`'s nested transactions."""
+    """Return a transaction's operations as a flat list, expanding nested transactions."""
     if Txn not in map(type, operations):
         return operations
     flat: list[Operation] = []
@@ -73,7 +73,7 @@ def flatten(operations: tuple[Operation, ...]) -> tuple[Operation, ...]:
     return tuple(flat)
 
 
-def find_record_writes(operations: Iterable[Operation]) -> RecordWrites:
+def find_object_record_writes(operations: Iterable[Operation]) -> RecordWrites:
     writes: RecordWrites = {}
     for operation in operations:
         if type(operation) is Put:
@@ -88,7 +88,7 @@ def find_record_writes(operations: Iterable[Operation]) -> RecordWrites:
 def derive_changes(
     writes: RecordWrites, before: Mapping[bytes, ObjectEntry], *, is_versioned: bool
 ) -> list[DerivedChange]:
-    """Return what the writes change, with the keys in the order in which they are written.
+    """Return the object changes that a transaction's writes make, in the order of the writes.
 
     `before` has the current versions that are replaced or deleted, and the noncurrent versions that
     are deleted. It may also have those that are updated.
@@ -107,11 +107,11 @@ def derive_changes(
     return [
         change
         for object_key, own in by_object.items()
-        for change in _changes_of_versions(object_key, own, before)
+        for change in _derive_versioned_changes(object_key, own, before)
     ]
 
 
-def _changes_of_versions(
+def _derive_versioned_changes(
     object_key: bytes, writes: RecordWrites, before: Mapping[bytes, ObjectEntry]
 ) -> Iterator[DerivedChange]:
     """Yield the changes to one key of a versioned bucket.
@@ -143,7 +143,7 @@ def _changes_of_versions(
 
 
 def _version_identity(record: ObjectRecord) -> int | bytes:
-    """Identify a version by its order, or by its bytes if it is damaged and its order unknown."""
+    """Return a value that identifies a version: its sort order, or its bytes if it is corrupt."""
     return record.stored if isinstance(record, UnreadableRecord) else record.order
 
 
@@ -179,7 +179,7 @@ def build_txn_with_history(
     unique: bytes,
     requester: str,
 ) -> Txn:
-    """Return a transaction that also retains the replaced records and queues its changes."""
+    """Return the transaction extended to save replaced records and log its changes in history."""
     conditions, writes = list(compares), list(operations)
     described: list[Change] = []
     encoded = instant.encode()
@@ -188,18 +188,18 @@ def build_txn_with_history(
         if change.kind in CURRENT_VERSION_CHANGE_KINDS:
             prefix = history_keys.past_objects_prefix(change.object_key)
             conditions.append(no_later_change_condition(prefix, encoded))
-            writes += _retain_version_writes(prefix + encoded, change.retained, requester)
+            writes += _save_to_history_writes(prefix + encoded, change.retained, requester)
         elif change.retained is not None:
             order = change.retained.record.order
             key = history_keys.deleted_version_key(change.object_key, instant, order)
-            writes += _retain_version_writes(key, change.retained, requester)
+            writes += _save_to_history_writes(key, change.retained, requester)
     bucket_id = changes[0].object_key[2:10]
-    pending = history_keys.pending_key(bucket_id, instant, unique, len(described))
+    pending = history_keys.pending_changes_key(bucket_id, instant, unique, len(described))
     writes.append(Put(pending, encode(PendingChanges(changes=tuple(described)))))
-    return build_wide_txn(tuple(conditions), writes)
+    return build_nested_txn(tuple(conditions), writes)
 
 
-def _retain_version_writes(
+def _save_to_history_writes(
     key: bytes, version: ObjectEntry | None, requester: str
 ) -> tuple[Put, ...]:
     """Return the writes that save a version under a history key and keep its blobs referenced."""
@@ -249,7 +249,7 @@ def _to_stored_change(change: DerivedChange, instant: Instant, requester: str) -
 
 
 def no_later_change_condition(past_objects: bytes, instant: bytes) -> Compare:
-    """Return the condition that an object has no past state at or after an encoded instant.
+    """Return the condition that an object's history has no change at or after `instant`.
 
     It keeps the instants of a key in the order of its commits, whatever the writers' clocks say.
     """

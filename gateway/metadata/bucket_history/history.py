@@ -78,7 +78,7 @@ class BucketHistory:
     async def _read(
         self, entry: BucketEntry, *requests: Range
     ) -> tuple[BucketEntry, list[RangeResult]]:
-        """Read a bucket again, atomically with some ranges."""
+        """Read a bucket's record again, and the requested key ranges, in one atomic read."""
         bucket, *results = await self._metastore.read((Range(entry.key), *requests))
         return self._buckets.require_same_bucket(entry, first_or_none(bucket)), results
 
@@ -130,7 +130,7 @@ class BucketHistory:
                     generation=1 if old is None else old.generation + 1,
                     generation_started_us=now_us,
                 )
-            writes = _settings_writes(entry, settings)
+            writes = _history_settings_writes(entry, settings)
             if old is not None and keep_seconds < old.keep_seconds:
                 writes += (USE_RESERVE,)
             if not head.kvs:
@@ -144,7 +144,7 @@ class BucketHistory:
                 return (await self._read(entry))[0]
 
     def _next_generation_start_us(self, settings: BucketHistorySettings | None) -> int:
-        """Return the current time, raised if needed to follow the previous generation's start."""
+        """Return the current time, forced to be after the history's start and last snapshot."""
         earliest_us = 0 if settings is None else settings.generation_started_us + 1
         return max(self._clock.now_ns() // 1000, earliest_us)
 
@@ -195,7 +195,7 @@ class BucketHistory:
             )
             added = Txn() if extra is None else extra(record)
             writes = (
-                *_settings_writes(entry, settings, restored),
+                *_history_settings_writes(entry, settings, restored),
                 Put(key, encode(record)),
                 Put(
                     history_keys.generation_end_key(entry.bucket_id, now_us),
@@ -268,12 +268,12 @@ class BucketHistory:
             raise BucketHistoryExpired(
                 f"the history of bucket {entry.name!r} does not reach back to that time"
             )
-        return PointInTime(_instant_of_time(entry, ended, time_us), settings.started_us)
+        return PointInTime(_history_instant_at(entry, ended, time_us), settings.started_us)
 
     async def instant_at(self, entry: BucketEntry, time_us: int) -> Instant:
         """Convert a timestamp to a position in the history, without checking for expiry."""
         entry, (ended,) = await self._read(entry, _next_generation_end_range(entry, time_us))
-        return _instant_of_time(entry, ended, time_us)
+        return _history_instant_at(entry, ended, time_us)
 
     # Past states. These methods raise the errors of `PastReader`.
 
@@ -285,11 +285,11 @@ class BucketHistory:
     def pages(
         self, entry: BucketEntry, point: PointInTime, records_max: float = math.inf
     ) -> PageSource:
-        """Return the page source for listing the objects that a bucket had at a point."""
+        """Return the page source for listing a bucket's objects as of a point in time."""
         return PastReader(self._metastore, self._buckets, entry, point, records_max)
 
 
-def _settings_writes(
+def _history_settings_writes(
     entry: BucketEntry, settings: BucketHistorySettings, restored: BucketRecord | None = None
 ) -> tuple[Operation, ...]:
     record = msgspec.structs.replace(
@@ -320,12 +320,12 @@ def _snapshots_range(entry: BucketEntry, *, limit: int = 0, count_only: bool = F
 
 
 def _next_generation_end_range(entry: BucketEntry, time_us: int) -> Range:
-    """Return the key range that reads the first `GenerationEnd` record after `time_us`."""
+    """Return the key range that finds the first snapshot boundary after `time_us`."""
     end = prefix_end(history_keys.generation_ends_prefix(entry.bucket_id))
     return Range(history_keys.generation_end_key(entry.bucket_id, time_us + 1), end, limit=1)
 
 
-def _instant_of_time(entry: BucketEntry, ended: RangeResult, time_us: int) -> Instant:
+def _history_instant_at(entry: BucketEntry, ended: RangeResult, time_us: int) -> Instant:
     if ended.kvs:
         return Instant(decode(GenerationEnd, ended.kvs[0].value).generation, time_us)
     settings = entry.record.history

@@ -1,4 +1,4 @@
-"""Decides which changes an account may still make once its default history is at the limit."""
+"""Decides which changes are allowed once an account's on-by-default bucket history is full."""
 
 from gateway.metadata.bucket_history.derivation import DerivedChange
 from gateway.metadata.errors import QuotaExceeded
@@ -7,7 +7,7 @@ from gateway.metadata.history_format.setting_changes import differing_settings
 from gateway.metadata.records import BucketRecord
 
 
-def is_allowed_at_limit(change: DerivedChange) -> bool:
+def is_allowed_when_full(change: DerivedChange) -> bool:
     """Return whether a change only removes data, which is allowed even when history is full."""
     new = change.described
     if new is None or change.kind is ChangeKind.DELETE_VERSION:
@@ -19,8 +19,8 @@ def is_allowed_at_limit(change: DerivedChange) -> bool:
     return is_older_version or (new.delete_marker and not old.delete_marker)
 
 
-def are_settings_allowed_at_limit(old: BucketRecord, new: BucketRecord) -> bool:
-    """Return whether a change only stops public access or expiry, as a full history requires."""
+def are_settings_allowed_when_full(old: BucketRecord, new: BucketRecord) -> bool:
+    """Return whether new settings only stop public access or expiry, which full history allows."""
     is_allowed = {
         "policy": not new.policy,
         "lifecycle": not new.lifecycle,

@@ -1,4 +1,4 @@
-"""Finds the records whose tags and ACL decide who may read a past object today."""
+"""Finds the latest tags and ACL of a replaced or deleted object, to authorize reads of it."""
 
 from collections.abc import Callable
 from functools import partial
@@ -8,7 +8,7 @@ from gateway.metadata import keys
 from gateway.metadata.bucket_history.past_states import first_or_none
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.history_format import history_keys
-from gateway.metadata.history_format.history_records import decode_retained
+from gateway.metadata.history_format.history_records import decode_past_object
 from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.records import ObjectRecord, UnreadableRecord
 from gateway.metadata.unreadable import entry_or_placeholder
@@ -21,14 +21,14 @@ _DELETED_VERSIONS_MAX: Final = 1000
 _Predicate = Callable[[ObjectRecord], bool]
 
 
-async def find_last_records(metastore: Metastore, retained: ObjectEntry) -> list[ObjectEntry]:
-    """Return the last known records of a past object, and of its key.
+async def find_latest_metadata(metastore: Metastore, retained: ObjectEntry) -> list[ObjectEntry]:
+    """Return the latest metadata of an object in history, and of the last object at its key.
 
     The two differ if the object was replaced, and the new object must not make a hidden one
     readable. The bucket is read before the history, so a concurrent delete cannot hide a record.
     """
     past, object_key = retained.record, keys.current_key_of_version(retained.record_key)
-    since = history_keys.instant_of_retained_key(retained.record_key)
+    since = history_keys.instant_of_history_key(retained.record_key)
     is_same = partial(is_same_object, past)
     version_key = keys.version(object_key, past.order)
     on_key, on_version = await metastore.read((Range(object_key), Range(version_key)))
@@ -38,8 +38,8 @@ async def find_last_records(metastore: Metastore, retained: ObjectEntry) -> list
     own = entry_or_placeholder(version_key, first_or_none(on_version))
     own = own or await _find_deleted_version(metastore, object_key, past.order, since)
     if own is None or not (is_same(own.record) or isinstance(own.record, UnreadableRecord)):
-        own = await _search_last_state(metastore, object_key, since, is_same)
-    last = current or await _search_last_state(
+        own = await _find_last_in_history(metastore, object_key, since, is_same)
+    last = current or await _find_last_in_history(
         metastore, object_key, since, lambda record: not record.delete_marker
     )
     return [each for each in (own, last) if each is not None]
@@ -53,22 +53,22 @@ def is_same_object(one: ObjectRecord, other: ObjectRecord) -> bool:
 async def _find_deleted_version(
     metastore: Metastore, object_key: bytes, order: int, since: Instant
 ) -> ObjectEntry | None:
-    """Find a version by order, searching a limited number of those deleted after `since`."""
+    """Find the version with this sort order among the first ones deleted after `since`."""
     prefix = history_keys.deleted_versions_prefix(object_key)
     deleted = await metastore.range(
         Range(prefix + since.encode(), prefix_end(prefix), _DELETED_VERSIONS_MAX, keys_only=True)
     )
-    suffix = keys.order_suffix(order)
+    suffix = keys.version_order_suffix(order)
     for kv in reversed(deleted.kvs):
         if kv.key.endswith(suffix):
             return entry_or_placeholder(kv.key, (await metastore.get_many([kv.key]))[0])
     return None
 
 
-async def _search_last_state(
+async def _find_last_in_history(
     metastore: Metastore, object_key: bytes, since: Instant, matches: _Predicate
 ) -> ObjectEntry | None:
-    """Return a key's last matching past state, in fewer than 100 reads.
+    """Return a key's newest history entry that satisfies `matches`, in fewer than 100 reads.
 
     Ranges cannot be read backwards, so this bisects the 96-bit instants if the first reads do not
     reach the end. It assumes that no match follows a whole read without one.
@@ -82,7 +82,7 @@ async def _search_last_state(
             Range(prefix + start.to_bytes(size), prefix + high.to_bytes(size), _STATES_PER_READ)
         )
         reads += 1
-        states = filter(None, map(decode_retained, reversed(page.kvs)))
+        states = filter(None, map(decode_past_object, reversed(page.kvs)))
         found = next((each for each in states if matches(each.record)), None)
         if found is None:
             high = start

@@ -19,7 +19,7 @@ from gateway.metadata.history_format.history_records import (
     PURGED,
     BucketSnapshotRecord,
     decode_head,
-    decode_retained,
+    decode_past_object,
 )
 from gateway.metadata.history_format.instants import PointInTime
 from gateway.metadata.listing_keys import listing_start_key
@@ -55,7 +55,7 @@ def first_or_none(result: RangeResult) -> KeyValue | None:
 
 def require_history(entry: BucketEntry) -> BucketHistorySettings:
     """Return the settings of a bucket's history. Raises BucketHistoryOff."""
-    settings = entry.recorded_history
+    settings = entry.history_settings
     if settings is None:
         raise BucketHistoryOff(entry.name)
     return settings
@@ -94,10 +94,10 @@ class PastReader:
         bucket, kept, *results = await self._metastore.read(
             (Range(entry.key), Range(keeper_key), *requests)
         )
-        self._require_readable(first_or_none(bucket), first_or_none(kept))
+        self._require_not_expired(first_or_none(bucket), first_or_none(kept))
         return results
 
-    def _require_readable(self, bucket: KeyValue | None, kept: KeyValue | None) -> None:
+    def _require_not_expired(self, bucket: KeyValue | None, kept: KeyValue | None) -> None:
         point, name = self._point, self._entry.name
         settings = require_history(self._buckets.require_same_bucket(self._entry, bucket))
         if point.snapshot:
@@ -111,8 +111,8 @@ class PastReader:
                 f"the history of bucket {name!r} no longer reaches back to that time"
             )
 
-    def _first_state_key(self, object_key: bytes) -> bytes:
-        """Return the lowest key that a past state after the instant can have."""
+    def _history_start_key(self, object_key: bytes) -> bytes:
+        """Return the key from which to scan an object's history after this reader's time."""
         return history_keys.past_objects_prefix(object_key) + self._instant + b"\x00"
 
     async def lookup(self, object_keys: Sequence[bytes]) -> list[PastState]:
@@ -122,7 +122,7 @@ class PastReader:
             for key in object_keys[start : start + _KEYS_PER_LOOKUP]:
                 end = prefix_end(history_keys.past_objects_prefix(key))
                 requests += (
-                    Range(self._first_state_key(key), end, limit=1),
+                    Range(self._history_start_key(key), end, limit=1),
                     Range(key),
                     Range(keys.delete_marker_key(key)),
                 )
@@ -135,11 +135,13 @@ class PastReader:
                 if past is None:
                     states.append(PastState(current, current))
                 else:
-                    states.append(PastState(decode_retained(past), current, past.value == PURGED))
+                    states.append(
+                        PastState(decode_past_object(past), current, past.value == PURGED)
+                    )
         return states
 
     async def page(self, prefix: bytes, start: ListingPosition, limit: int) -> KeyPage:
-        """Return a page of the objects that existed at the point, with their encoded records."""
+        """Return a page of the objects that existed at this reader's time, with their records."""
         objects = keys.current_objects_prefix(self._entry.bucket_id)
         first = objects + keys.escape(prefix)
         begin: bytes | None = max(first, listing_start_key(objects, start))
@@ -148,7 +150,7 @@ class PastReader:
         size, searched_to = min(limit, _RECORDS_PER_READ_MAX) + 1, None
         # One more object than the limit is needed to tell whether the listing continues.
         while begin is not None and begin < end and len(found) <= limit:
-            states, begin = await self._read_states(begin, end, size)
+            states, begin = await self._read_past_records(begin, end, size)
             found += [(key, value) for key, value in states if value is not None]
             self._records_left -= size
             if self._records_left <= 0 and states and (begin is not None or len(found) > limit):
@@ -164,18 +166,18 @@ class PastReader:
             searched_to=searched_to,
         )
 
-    async def _read_states(
+    async def _read_past_records(
         self, begin: bytes, end: bytes, size: int
     ) -> tuple[list[tuple[bytes, bytes | None]], bytes | None]:
-        """Read about `size` records from `begin` on.
+        """Read about `size` current and history records, starting at the metadata key `begin`.
 
-        Return the keys that were passed, each with its past record or None, and where to continue
-        (None at the end). Two consecutive calls pass at least one key.
+        Return the keys that were scanned, each with its past record or None, and where to continue
+        (None at the end). Two consecutive calls scan at least one key.
         """
         # If `begin` is an object's key, skip its older states, however many there are.
         is_object_key = begin.endswith(keys.KEY_TERMINATOR, len(keys.OBJECTS) + 8)
         past_begin = (
-            self._first_state_key(begin)
+            self._history_start_key(begin)
             if is_object_key
             else history_keys.past_objects_prefix(begin)
         )
@@ -194,7 +196,7 @@ class PastReader:
             states.setdefault(key, None)
             if kv.key[-keys.INSTANT_SIZE_BYTES :] > self._instant and key not in changed:
                 changed.add(key)
-                entry = decode_retained(kv)
+                entry = decode_past_object(kv)
                 states[key] = None if entry is None or entry.record.delete_marker else kv.value
         stops = [prefix_end(current.kvs[-1].key)] if current.more else []
         if past.more:

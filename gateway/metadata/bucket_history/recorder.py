@@ -1,7 +1,7 @@
 """Adds the records of bucket history to every transaction that changes an object.
 
 Every such transaction requires its bucket to be unchanged. If the bucket keeps history, that
-condition is a `RecordedBucketCondition`, and `Transactions.run` hands the transaction to the
+condition is a `HistoryBucketCondition`, and `Transactions.run` hands the transaction to the
 `Recorder`. A change and its record are therefore committed together, exactly once.
 """
 
@@ -11,11 +11,11 @@ from typing import Final
 from gateway.domain import requesters
 from gateway.metadata import keys
 from gateway.metadata.bucket_history import derivation, history_limit
-from gateway.metadata.entries import ObjectEntry, RecordedBucketCondition
+from gateway.metadata.entries import HistoryBucketCondition, ObjectEntry
 from gateway.metadata.history_format import history_keys
 from gateway.metadata.history_format.history_records import CURRENT_VERSION_CHANGE_KINDS
 from gateway.metadata.history_format.instants import Instant
-from gateway.metadata.transactions.blob_groups import build_wide_txn
+from gateway.metadata.transactions.blob_groups import build_nested_txn
 from gateway.metadata.transactions.retry import TxnOutcome
 from gateway.metadata.unreadable import record_or_placeholder
 from placement.metastore.interface import (
@@ -34,7 +34,7 @@ from placement.runtime.clock import Clock, Randomness
 _ATTEMPTS_MAX: Final = 3
 """Maximum attempts, each with a later timestamp, before a transaction fails as a conflict."""
 _CLOCK_OFFSET_TTL_SECONDS: Final = 2.0
-"""How long a process remembers that a key's instants are ahead of its clock.
+"""How long a process remembers that an object's history timestamps are ahead of its clock.
 
 Without that, a writer with a slow clock would need two attempts for every write to a busy key, and
 would lose every race.
@@ -45,7 +45,7 @@ _MOD_REVISION, _EQUAL = ComparedKeyProperty.MOD_REVISION, CompareOperator.EQUAL
 
 
 class Recorder:
-    """Runs the transactions of buckets that keep history."""
+    """Runs object transactions, adding the writes that record their changes in bucket history."""
 
     def __init__(
         self,
@@ -64,27 +64,27 @@ class Recorder:
     async def run(
         self,
         txn: Txn,
-        bucket: RecordedBucketCondition,
+        bucket: HistoryBucketCondition,
         known: Iterable[ObjectEntry | None],
         send: Callable[[Txn], Awaitable[TxnOutcome]],
     ) -> TxnOutcome:
-        """Send `txn` together with the record of its changes.
+        """Send `txn` with added writes that record its changes in the bucket's history.
 
         `known` saves reading the records that `txn` replaces or deletes. After a lost response,
         `send` repeats the same transaction, and the caller then finds out what happened as usual.
         """
         operations, compares = derivation.flatten(txn.success), txn.compares
-        writes = derivation.find_record_writes(operations)
+        writes = derivation.find_object_record_writes(operations)
         before, missing = _find_replaced_records(compares, writes, known)
         if missing:
             compares += await self._read_replaced_records(missing, before)
         changes = derivation.derive_changes(writes, before, is_versioned=bucket.is_versioned)
         if not changes:
-            return await send(build_wide_txn(compares, operations))
+            return await send(build_nested_txn(compares, operations))
         if (
-            self._is_at_limit(bucket.limited_account)
+            self._is_at_limit(bucket.history_limit_account)
             and bucket.requester != requesters.REWIND
-            and not all(map(history_limit.is_allowed_at_limit, changes))
+            and not all(map(history_limit.is_allowed_when_full, changes))
         ):
             raise history_limit.history_limit_error()
         time_us = self._change_time_us(changes)
@@ -102,7 +102,7 @@ class Recorder:
             changed = [
                 each.object_key for each in changes if each.kind in CURRENT_VERSION_CHANGE_KINDS
             ]
-            newest_us = await self._find_newest_us(changed, instant)
+            newest_us = await self._find_latest_change_us(changed, instant)
             if newest_us is None or not await self._conditions_still_hold(compares):
                 break
             time_us = max(newest_us + 1, self._change_time_us(changes))
@@ -111,7 +111,7 @@ class Recorder:
     async def _read_replaced_records(
         self, missing: dict[bytes, bool], before: dict[bytes, ObjectEntry]
     ) -> tuple[Compare, ...]:
-        """Read `missing` records into `before`, and return any new conditions to guard them."""
+        """Read the `missing` keys into `before`. Return conditions that they stay unchanged."""
         compares = []
         for key, kv in zip(missing, await self._metastore.get_many(list(missing)), strict=True):
             revision = 0 if kv is None else kv.mod_revision
@@ -130,8 +130,10 @@ class Recorder:
         leads = (self._clock_offsets.get(each.object_key, (0, 0.0)) for each in changes)
         return now_us + max((lead for lead, until in leads if now < until), default=0)
 
-    async def _find_newest_us(self, object_keys: Sequence[bytes], instant: Instant) -> int | None:
-        """Return the time of the keys' newest past state, or None if all are before `instant`."""
+    async def _find_latest_change_us(
+        self, object_keys: Sequence[bytes], instant: Instant
+    ) -> int | None:
+        """Return the time of these objects' latest change, or None if it precedes `instant`."""
         if not object_keys:
             return None
         results = await self._metastore.read(
@@ -141,16 +143,16 @@ class Recorder:
         for key, result in zip(object_keys, results, strict=True):
             if not result.kvs:
                 continue
-            newest = history_keys.instant_of_retained_key(result.kvs[-1].key)
+            newest = history_keys.instant_of_history_key(result.kvs[-1].key)
             if result.more:
-                newest = await self._search_newest_instant(key, newest)
+                newest = await self._search_latest_change(key, newest)
             if newest.generation == instant.generation:  # otherwise the bucket has changed
                 times.append(newest.time_us)
                 self._remember_clock_offset(key, newest.time_us)
         return max(times, default=None)
 
-    async def _search_newest_instant(self, object_key: bytes, known: Instant) -> Instant:
-        """Return the instant of a key's newest past state in the generation of `known`, a state.
+    async def _search_latest_change(self, object_key: bytes, known: Instant) -> Instant:
+        """Return when an object last changed, searching on from `known` within its generation.
 
         Ranges cannot be read backwards, so this doubles its step until it passes the last state,
         and then halves it.
@@ -160,7 +162,7 @@ class Recorder:
             probe = Instant(known.generation, known.time_us + step_us)
             result = await self._metastore.range(_past_states_range_from(object_key, probe))
             if result.kvs:
-                newest = history_keys.instant_of_retained_key(result.kvs[-1].key)
+                newest = history_keys.instant_of_history_key(result.kvs[-1].key)
                 if not result.more or newest.generation != known.generation:
                     return newest
                 known, step_us = newest, step_us * 2
@@ -180,7 +182,7 @@ class Recorder:
             )
 
     async def _conditions_still_hold(self, compares: Sequence[Compare]) -> bool:
-        """Return whether the conditions on single keys hold, so that another attempt can succeed."""
+        """Return whether a transaction's single-key conditions hold, so a retry can succeed."""
         on_keys = [each for each in compares if each.range_end is None]
         found = await self._metastore.get_many([each.key for each in on_keys])
         return all(map(matches, on_keys, found))

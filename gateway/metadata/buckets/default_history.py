@@ -1,4 +1,4 @@
-"""Builds the records of buckets that keep history because it is the store's default.
+"""Builds the metadata of buckets whose history is on because of the store-wide default.
 
 Deleting such a bucket moves its record to a hidden name (`keys.deleted_bucket_name`). Everything
 else is keyed by the bucket's id, so its history is repaired, backed up and expired as before.
@@ -28,7 +28,7 @@ from placement.metastore.interface import (
 
 
 def history_of_new_bucket(settings: RangeResult, now_us: int) -> BucketHistorySettings | None:
-    """Return the history that a new bucket gets, given a read of the store's settings."""
+    """Return a new bucket's history settings, based on the stored store-wide settings."""
     store = decode(StoreSettings, settings.kvs[0].value) if settings.kvs else StoreSettings()
     if not store.default_keep_seconds:
         return None
@@ -41,7 +41,7 @@ def history_of_new_bucket(settings: RangeResult, now_us: int) -> BucketHistorySe
     )
 
 
-def with_history_changed(record: BucketRecord, **changes: int | str) -> BucketRecord:
+def with_history_settings(record: BucketRecord, **changes: int | str) -> BucketRecord:
     """Return the record with these fields of its history settings replaced."""
     assert record.history is not None
     return msgspec.structs.replace(
@@ -52,7 +52,7 @@ def with_history_changed(record: BucketRecord, **changes: int | str) -> BucketRe
 
 
 def rename_history_head_txn(bucket_id: bytes, found: KeyValue | None, name: str) -> Txn:
-    """Return the transaction that sets the bucket name in the `HistoryHead` record `found`."""
+    """Return the transaction that updates the bucket name stored with a bucket's history."""
     key = history_keys.head_key(bucket_id)
     head = msgspec.structs.replace(decode_head(found), bucket=name)
     unchanged = key_unchanged_condition(key, 0 if found is None else found.mod_revision)
@@ -68,7 +68,7 @@ async def build_soft_delete_txn(
     if rewind is not None:
         raise BucketIsRewinding(entry.name)
     hidden = keys.deleted_bucket_name(entry.record.owner, entry.name, entry.bucket_id)
-    record = with_history_changed(entry.record, deleted_us=now_us, deleted_by=requester)
+    record = with_history_settings(entry.record, deleted_us=now_us, deleted_by=requester)
     renaming = rename_history_head_txn(entry.bucket_id, head, hidden)
     return Txn(
         (*renaming.compares, absent(rewind_key)),
@@ -79,6 +79,6 @@ async def build_soft_delete_txn(
 def build_discard_history_writes(deleted: BucketEntry) -> tuple[Operation, ...]:
     """Return the writes that turn a deleted bucket's history off, so that the keeper frees it."""
     return (
-        Put(deleted.key, encode(with_history_changed(deleted.record, keep_seconds=0))),
+        Put(deleted.key, encode(with_history_settings(deleted.record, keep_seconds=0))),
         DeleteRange(keys.bucket_quota_key(deleted.bucket_id)),
     )

@@ -127,7 +127,11 @@ def queue_existing_version(
     rule = matching_replication_rules(entry, object_key, record).get(destination)
     if status == ReplicationStatus.COMPLETED or rule is None or not (rule.existing or status):
         return ()
-    return (_put_task(entry, destination, object_key, record, is_amended=not record.delete_marker),)
+    return (
+        _queue_task_write(
+            entry, destination, object_key, record, is_amended=not record.delete_marker
+        ),
+    )
 
 
 def queue_new_version(
@@ -147,7 +151,7 @@ def queue_new_version(
     if entry.replication is None or not record.version_id or is_internal_marker:
         return _with_statuses(record, {}), ()
     destinations = matching_replication_rules(entry, object_key, record)
-    tasks = tuple(_put_task(entry, each, object_key, record) for each in destinations)
+    tasks = tuple(_queue_task_write(entry, each, object_key, record) for each in destinations)
     return _with_statuses(record, dict.fromkeys(destinations, ReplicationStatus.PENDING)), tasks
 
 
@@ -167,7 +171,7 @@ def queue_updated_version(
         {} if entry.replication is None else statuses_by_destination(entry.replication, record)
     )
     tasks = tuple(
-        _put_task(
+        _queue_task_write(
             *(entry, each, object_key, record),
             is_new=status == ReplicationStatus.FAILED,
             is_amended=True,
@@ -187,7 +191,7 @@ def _with_statuses(record: ObjectRecord, statuses: Mapping[bytes, str]) -> Objec
     )
 
 
-def _put_task(
+def _queue_task_write(
     entry: BucketEntry,
     destination: bytes,
     object_key: bytes,

@@ -5,11 +5,11 @@ from gateway.metadata.history_format.instants import Instant, decode_instant
 
 PENDING_ID_SIZE_BYTES = 6
 _BUCKET_PREFIX_SIZE_BYTES = 10
-"""The length of a family's name and a bucket's id."""
+"""The length of a key's type prefix, such as `H/`, plus a bucket id."""
 
 
 def past_objects_prefix(object_key: bytes) -> bytes:
-    """Return the prefix of an object's past states. Any prefix of current keys converts alike."""
+    """Convert an object's metadata key, or a prefix of it, to the key prefix of its history."""
     return keys.PAST_OBJECTS + object_key[2:]
 
 
@@ -24,11 +24,11 @@ def deleted_versions_prefix(object_key: bytes) -> bytes:
 
 
 def deleted_version_key(object_key: bytes, instant: Instant, order: int) -> bytes:
-    return deleted_versions_prefix(object_key) + instant.encode() + keys.order_suffix(order)
+    return deleted_versions_prefix(object_key) + instant.encode() + keys.version_order_suffix(order)
 
 
-def instant_of_retained_key(retained_key: bytes) -> Instant:
-    """Return the instant in the key of a past object or a deleted version."""
+def instant_of_history_key(retained_key: bytes) -> Instant:
+    """Return when an object was replaced or a version deleted, from its history entry's key."""
     start = len(keys.current_key_of_version(retained_key))
     return decode_instant(retained_key[start : start + keys.INSTANT_SIZE_BYTES])
 
@@ -38,12 +38,12 @@ def past_settings_key(bucket_id: bytes, instant: Instant) -> bytes:
     return keys.PAST_SETTINGS + bucket_id + instant.encode()
 
 
-def pending_prefix(bucket_id: bytes) -> bytes:
+def pending_changes_prefix(bucket_id: bytes) -> bytes:
     return keys.PENDING_CHANGES + bucket_id
 
 
-def pending_key(bucket_id: bytes, instant: Instant, unique: bytes, count: int) -> bytes:
-    """Return the key of a transaction's pending changes. It includes `count`, to save reads."""
+def pending_changes_key(bucket_id: bytes, instant: Instant, unique: bytes, count: int) -> bytes:
+    """Return the key that queues a transaction's changes. It includes `count`, to save reads."""
     return keys.PENDING_CHANGES + bucket_id + instant.encode() + unique + count.to_bytes(2, "big")
 
 
@@ -57,16 +57,16 @@ def instant_of_pending_key(key: bytes) -> Instant:
     )
 
 
-def pages_prefix(bucket_id: bytes) -> bytes:
+def change_pages_prefix(bucket_id: bytes) -> bytes:
     return keys.CHANGE_PAGES + bucket_id
 
 
-def page_key(bucket_id: bytes, end_number: int) -> bytes:
-    """Return the key of the page whose last change has the number `end_number` - 1.
+def change_page_key(bucket_id: bytes, end_number: int) -> bytes:
+    """Return the key of the change log page that ends with change number `end_number` - 1.
 
-    The page that holds change n is therefore the first one at or after `page_key(id, n + 1)`.
+    The page that holds change n is therefore the first one at or after `change_page_key(id, n + 1)`.
     """
-    return pages_prefix(bucket_id) + end_number.to_bytes(8, "big")
+    return change_pages_prefix(bucket_id) + end_number.to_bytes(8, "big")
 
 
 def end_number_of_page(key: bytes) -> int:
@@ -90,7 +90,7 @@ def generation_ends_prefix(bucket_id: bytes) -> bytes:
 
 
 def generation_end_key(bucket_id: bytes, time_us: int) -> bytes:
-    """Return the key that records which generation ended at a time.
+    """Return the key that records the end of a generation (the period between two snapshots).
 
     It outlives the snapshot that wrote it, and may be deleted once `HistoryHead.expired_us` has
     reached `time_us`.

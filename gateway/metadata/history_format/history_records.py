@@ -19,7 +19,7 @@ from gateway.metadata.unreadable import record_or_placeholder
 from placement.metastore.interface import KeyValue
 
 NO_OBJECT: Final = b""
-"""The past state of a key that had neither an object nor a delete marker. See `encode_no_object`."""
+"""The history value for a key that had no object or delete marker. See `encode_no_object`."""
 _NO_OBJECT_ORDER: Final = -1
 PURGED: Final = b"purged"
 """A past state that an administrator has erased. Reads find no object, and rewinds skip the key.
@@ -29,7 +29,7 @@ Deleting the entry instead would make a later state appear in its place.
 
 
 class ChangeKind(IntEnum):
-    """The kinds of changes. The first three change the current version and leave a past object."""
+    """The kinds of object changes. PUT, UPDATE and DELETE save the previous state in history."""
 
     PUT = 0
     """An object was written, or an older version became current."""
@@ -84,7 +84,7 @@ class Change(Record, frozen=True, kw_only=True):
         return self.kind in CURRENT_VERSION_CHANGE_KINDS
 
     def retained_key(self, bucket_id: bytes) -> bytes | None:
-        """Return the key of the past state or deleted version that this change wrote, if any."""
+        """Return the history key that holds what this change replaced or deleted, if any."""
         if self.settings:
             return history_keys.past_settings_key(bucket_id, self.instant)
         if not self.key:
@@ -105,13 +105,13 @@ class PastSettings(Record, frozen=True, kw_only=True):
 
 
 class PendingChanges(Record, frozen=True, kw_only=True):
-    """The changes of one transaction, until the keeper moves them to a page."""
+    """One transaction's changes, queued until the keeper appends them to the change log."""
 
     changes: tuple[Change, ...]
 
 
 class ChangePage(Record, frozen=True, kw_only=True):
-    """Consecutive changes, which end before the number in the page's key.
+    """A page of a bucket's change log. Its key holds the sequence number after its last change.
 
     `latest` is the highest instant in this page and all earlier ones, so pages can be searched by
     instant. `sequenced_us` is when the keeper wrote the page. A page before
@@ -126,7 +126,7 @@ class ChangePage(Record, frozen=True, kw_only=True):
 
 
 class HistoryHead(Record, frozen=True, kw_only=True):
-    """How far the keeper has numbered and expired a bucket's changes.
+    """The counters of a bucket's change log: its range of sequence numbers, expiry and size.
 
     The transaction that first turns history on creates the head, and the keeper deletes it last.
     `records` and `size_bytes` count what the numbered changes retain. `deleted_snapshots` rises with
@@ -148,17 +148,17 @@ class HistoryHead(Record, frozen=True, kw_only=True):
     deleted_snapshots: int = 0
     released_snapshots: int = 0
     latest_date: tuple[int, int] = (0, 0)
-    """The latest time of a change in any generation, and the number at which its page ends."""
+    """The highest timestamp in the change log, and the sequence number that ends its page."""
 
     @property
     def latest_date_us(self) -> int:
-        """The time in `latest_date`, or 0 once its page has expired."""
+        """The highest timestamp in the change log, or 0 once the page with it has expired."""
         time_us, end_number = self.latest_date
         return time_us if end_number > self.first_number else 0
 
 
 class BucketSnapshotRecord(Record, frozen=True, kw_only=True):
-    """A bucket snapshot: the state before every change of `generation` and later generations."""
+    """A named bucket snapshot. Changes made after it have a generation of at least `generation`."""
 
     name: str
     generation: int
@@ -170,7 +170,7 @@ class BucketSnapshotRecord(Record, frozen=True, kw_only=True):
 
 
 class GenerationEnd(Record, frozen=True, kw_only=True):
-    """The generation that was in force until the time in this record's key."""
+    """Records which generation (period between snapshots) ended at the time in its key."""
 
     generation: int
 
@@ -179,15 +179,15 @@ def decode_head(found: KeyValue | None) -> HistoryHead:
     return HistoryHead() if found is None else decode(HistoryHead, found.value)
 
 
-def decode_retained(found: KeyValue) -> ObjectEntry | None:
+def decode_past_object(found: KeyValue) -> ObjectEntry | None:
     """Decode a past object or deleted version, or return None if the entry holds no record.
 
-    A damaged record yields a placeholder, as everywhere.
+    A damaged record yields an `UnreadableRecord` placeholder.
     """
-    return decode_retained_with_requester(found)[0]
+    return decode_past_object_and_requester(found)[0]
 
 
-def decode_retained_with_requester(found: KeyValue) -> tuple[ObjectEntry | None, str]:
+def decode_past_object_and_requester(found: KeyValue) -> tuple[ObjectEntry | None, str]:
     """Decode a past object or version, and who replaced or deleted it ("" if unknown)."""
     if found.value in (NO_OBJECT, PURGED):
         return None, ""
@@ -199,7 +199,7 @@ def decode_retained_with_requester(found: KeyValue) -> tuple[ObjectEntry | None,
 
 @lru_cache(maxsize=1024)
 def encode_no_object(changed_by: str) -> bytes:
-    """Return a past state that means `NO_OBJECT`, and also names who created the key.
+    """Encode a history entry saying that a key did not exist until `changed_by` created it.
 
     It is a delete marker below every version, which earlier releases neither show nor restore.
     """
@@ -218,7 +218,7 @@ def encode_no_object(changed_by: str) -> bytes:
 
 
 def in_commit_order(pending: Iterable[KeyValue]) -> list[KeyValue]:
-    """Sort pending changes into the order in which they are numbered.
+    """Sort queued changes by commit order, which determines their sequence numbers.
 
     The numbers are right only if `pending` has all of a bucket's pending changes at one revision.
     """

@@ -1,4 +1,4 @@
-"""Positions in a bucket's history: instants and points in time."""
+"""Types that identify when a change was made, and which past state of a bucket to read."""
 
 import struct
 from typing import NamedTuple
@@ -7,7 +7,7 @@ _INSTANT_STRUCT = struct.Struct(">IQ")
 
 
 class Instant(NamedTuple):
-    """When a change was made: in which generation, and at what time on the writer's clock.
+    """When a change was made: a generation, which each snapshot increments, and a clock time.
 
     Instants compare as tuples and as encoded bytes. Those of one key's changes rise strictly,
     whatever the clocks say. A bucket snapshot is the instant (its generation, 0).

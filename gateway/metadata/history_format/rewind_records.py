@@ -1,4 +1,4 @@
-"""The stored requests and progress of rewinds.
+"""The stored requests and progress of rewinds, which restore a bucket to an earlier state.
 
 A bucket has at most one running rewind. Its record moves to another key when the rewind ends, and
 stays there for as long as the rewind can be undone.
@@ -54,7 +54,7 @@ class RewindScope(Record, frozen=True, kw_only=True):
 
     @property
     def record_prefix(self) -> bytes:
-        """The prefix of the current records of the source's objects that the rewind covers."""
+        """The metadata key prefix of the source bucket's objects that the rewind covers."""
         prefix = keys.OBJECTS + self.bucket_id + keys.escape(self.prefix)
         return prefix + keys.KEY_TERMINATOR if self.is_single_key else prefix
 
@@ -64,7 +64,7 @@ class RewindScope(Record, frozen=True, kw_only=True):
 
 
 class RewindStage(IntEnum):
-    """Where a rewind finds its work. One of the first four stages precedes `DELETED_VERSIONS`."""
+    """What a rewind scans for keys to restore: one of the first four, then `DELETED_VERSIONS`."""
 
     CHANGES = 0
     PAST_OBJECTS = 1
@@ -121,7 +121,7 @@ class RewindCounts(Record, frozen=True, kw_only=True):
     """The number of items that were skipped because it is unknown who changed them."""
 
 
-class SettingsOutcome(Record, frozen=True, kw_only=True):
+class RewindSettingsResult(Record, frozen=True, kw_only=True):
     """The bucket settings that a rewind restored, left different, or may have left different."""
 
     restored: tuple[str, ...] = ()
@@ -130,7 +130,7 @@ class SettingsOutcome(Record, frozen=True, kw_only=True):
 
 
 class RewindRecord(Record, frozen=True, kw_only=True):
-    """A rewind. `created_us` also serves as its id.
+    """A job that restores objects to an earlier state. `created_us` also serves as its id.
 
     `undo_snapshot` is the destination's snapshot that was created together with this record, and
     `generation` is that snapshot's. Both are empty if the destination keeps no history.
@@ -149,7 +149,7 @@ class RewindRecord(Record, frozen=True, kw_only=True):
     state: str = RUNNING
     ended_us: int = 0
     error: str = ""
-    settings: SettingsOutcome = SettingsOutcome()
+    settings: RewindSettingsResult = RewindSettingsResult()
     skipped: tuple[tuple[str, bytes], ...] = ()
     has_future_dates: bool = False
 
@@ -158,7 +158,7 @@ def running_rewind_writes(rewind: RewindRecord) -> tuple[Put, DeleteRange]:
     """Return the writes that store a running rewind.
 
     A keeper of an earlier release would undo everybody's changes, or leave out a pass. Such a rewind
-    therefore gets a version that the keeper rejects.
+    therefore gets a format version that older keepers reject.
     """
     value = encode(rewind)
     if rewind.scope.by or (rewind.position and rewind.position.rewind_pass is RewindPass.FREEING):
@@ -178,8 +178,8 @@ def ended_rewind_key(bucket_id: bytes, created_us: int) -> bytes:
     return ended_rewinds_prefix(bucket_id) + created_us.to_bytes(8, "big")
 
 
-def pinned_instant(running: KeyValue) -> Instant:
-    """Return the instant whose state a running rewind reads. Nothing after it may expire."""
+def rewind_target_instant(running: KeyValue) -> Instant:
+    """Return the time that a running rewind restores to. History after it must not expire."""
     return decode(RewindRecord, running.value).scope.point.instant
 
 

@@ -36,7 +36,7 @@ RECORD_FIELDS_BY_SETTING: Final = {
     "versioning": ("versioning",),
     "website": ("website",),
 }
-"""The recorded settings by the names that users see, each with its fields in `BucketRecord`."""
+"""Maps the user-facing name of each setting that history tracks to its `BucketRecord` fields."""
 
 
 def differing_settings(one: BucketRecord, other: BucketRecord) -> tuple[str, ...]:
@@ -60,7 +60,7 @@ def with_settings_of(
 def record_setting_change(
     old: BucketRecord, new: BucketRecord, requester: str, now_us: int
 ) -> tuple[BucketRecord, tuple[Put, ...]]:
-    """Return the record to store in place of `new`, and the writes that record the change.
+    """Return the bucket record to store for `new`, and the writes that save `old` in history.
 
     The transaction must require the bucket's record to be unchanged.
     """
@@ -82,7 +82,7 @@ def record_setting_change(
             encode(PastSettings(bucket=old, changed_by=requester)),
         ),
         Put(
-            history_keys.pending_key(new.bucket_id, change.instant, unique, 1),
+            history_keys.pending_changes_key(new.bucket_id, change.instant, unique, 1),
             encode(PendingChanges(changes=(change,))),
         ),
     )

@@ -156,7 +156,7 @@ class Accounts:
             )
         if principal is None:
             return None
-        identity = Identity(principal, self._credentials.open_secret(record))
+        identity = Identity(principal, self._credentials.decrypt_secret(record))
         self._cache_identity(
             access_key, generation, _CachedIdentity(identity, read_at, record.expires_ms)
         )

@@ -125,7 +125,7 @@ async def load_service_account_principal(
 
 async def _has_active_key(metastore: Metastore, account_id: str, user_id: str) -> bool:
     """Return whether one of a user's own access keys is active. If not, MinIO's API shows it as disabled."""
-    (user,) = await _load_records(metastore, account_id, [user_id])
+    (user,) = await _load_iam_records(metastore, account_id, [user_id])
     wanted = [] if user is None else [keys.access_key(each) for each in user.access_keys]
     own_keys = await read_records(metastore, AccessKeyRecord, wanted)
     return any(each is not None and each.active for each in own_keys)
@@ -147,12 +147,12 @@ def _with_session(
 async def _load_policies(
     metastore: Metastore, account_id: str, record: IamRecord
 ) -> tuple[Policy, ...]:
-    groups = await _load_records(metastore, account_id, record.groups)
+    groups = await _load_iam_records(metastore, account_id, record.groups)
     holders = [record, *(group for group in groups if group is not None)]
     attached = list(dict.fromkeys(each for holder in holders for each in holder.attached))
     own = [each for each in attached if managed_policy(each) is None]
     documents = [packed for holder in holders for _, packed in holder.inline]
-    found = await _load_records(metastore, account_id, own)
+    found = await _load_iam_records(metastore, account_id, own)
     documents += [policy.document for policy in found if policy is not None]
     built_in = (managed_policy(each) for each in attached)
     policies = (
@@ -165,7 +165,7 @@ async def _load_policies(
     return _DENY_ALL_POLICIES if lost else policies
 
 
-async def _load_records(
+async def _load_iam_records(
     metastore: Metastore, account_id: str, ids: Sequence[str]
 ) -> list[IamRecord | None]:
     return await read_records(

@@ -75,7 +75,7 @@ class CredentialFactory:
             expires_ms=expires_ms,
         )
 
-    def open_secret(self, record: AccessKeyRecord) -> str:
+    def decrypt_secret(self, record: AccessKeyRecord) -> str:
         """Decrypt the secret of an access key. Raises SecretDecryptionFailed."""
         return self.open(record.sealed_secret, keys.access_key(record.access_key)).decode()
 

@@ -340,10 +340,10 @@ async def create_access_key(
         new_key = NewAccessKey(decode(AccessKeyRecord, write.value), secret, owner.name)
         if given is None and access_key in owner.record.access_keys:
             return new_key  # an earlier attempt succeeded, but its response was lost
-        _require_not_store_root(owner)
+        _require_not_root_account(owner)
         if len(owner.record.access_keys) >= iam.ACCESS_KEYS_MAX:
             raise iam.limit_exceeded_error("AccessKeysPerUser", iam.ACCESS_KEYS_MAX)
-        record = _with_keys(owner.record, (*owner.record.access_keys, access_key))
+        record = _with_access_keys(owner.record, (*owner.record.access_keys, access_key))
         txn = Txn(
             (key_unchanged_condition(owner.key, owner.mod_revision), absent(write.key)),
             (Put(owner.key, encode(record)), write),
@@ -368,7 +368,7 @@ async def _find_existing_key(
     if (
         theirs
         or record.service_account
-        or identities.credentials.open_secret(record) != given.secret
+        or identities.credentials.decrypt_secret(record) != given.secret
     ):
         raise iam.access_key_exists_error(given.access_key)
     return NewAccessKey(record, given.secret, owner.name)
@@ -417,7 +417,7 @@ async def set_access_key_active(
         record = decode(AccessKeyRecord, found.value)
         if record.active is active:
             return
-        _require_not_store_root(owner)
+        _require_not_root_account(owner)
         txn = Txn(
             (
                 key_unchanged_condition(owner.key, owner.mod_revision),
@@ -442,11 +442,11 @@ async def delete_access_key(
                 await delete_service_account(identities, account_id, access_key, owner.user_id)
             return
         key = keys.access_key(access_key)
-        _require_not_store_root(owner)
+        _require_not_root_account(owner)
         left = tuple(each for each in owner.record.access_keys if each != access_key)
         txn = Txn(
             (key_unchanged_condition(owner.key, owner.mod_revision),),
-            (Put(owner.key, encode(_with_keys(owner.record, left))), DeleteRange(key)),
+            (Put(owner.key, encode(_with_access_keys(owner.record, left))), DeleteRange(key)),
         )
         applied = await identities.transactions.run(txn)
         if applied.succeeded:
@@ -454,7 +454,7 @@ async def delete_access_key(
         outcome_unknown = outcome_unknown or not applied.certain
 
 
-def _require_not_store_root(owner: KeyHolder) -> None:
+def _require_not_root_account(owner: KeyHolder) -> None:
     """Reject changes to the root account's access key, which comes from the configuration."""
     if isinstance(owner.record, AccountRecord) and owner.record.is_root:
         raise IamError(
@@ -463,7 +463,7 @@ def _require_not_store_root(owner: KeyHolder) -> None:
         )
 
 
-def _with_keys(
+def _with_access_keys(
     record: IamRecord | AccountRecord, access_keys: tuple[str, ...]
 ) -> IamRecord | AccountRecord:
     return msgspec.structs.replace(record, access_keys=access_keys)

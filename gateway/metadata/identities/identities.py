@@ -181,7 +181,7 @@ class Identities:
         return await self.count_keys_with_prefix(prefix)
 
     async def counts(self, account_id: str) -> dict[str, int]:
-        """Return the number of an account's entities of each kind, by the kind's letter."""
+        """Return how many IAM entities of each kind an account has, by `EntityKind.letter`."""
         return {
             letter: await self.count_keys_with_prefix(
                 keys.identity_names_prefix(account_id, letter)

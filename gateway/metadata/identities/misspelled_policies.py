@@ -1,4 +1,4 @@
-"""Finds the stored policies in which a restriction names an action that does not exist."""
+"""Finds stored policies in which a Deny or NotAction names an action that does not exist."""
 
 from collections.abc import Iterator
 
@@ -17,13 +17,13 @@ async def find_misspelled_policies(identities: Identities, account_id: str) -> l
             page = await identities.page(account_id, kind, limit=500, marker=marker)
             marker = page.marker
             for entity in page.entities:
-                for label, packed in _labeled_documents(entity):
+                for label, packed in _policy_documents_with_labels(entity):
                     if problem := describe_misspelled_action(unpack_policy(packed).decode()):
                         found.append(f"{label}: {problem}")
     return found
 
 
-def _labeled_documents(entity: IamEntity) -> Iterator[tuple[str, bytes]]:
+def _policy_documents_with_labels(entity: IamEntity) -> Iterator[tuple[str, bytes]]:
     record = entity.record
     if record.document:
         yield entity.arn, record.minio_document or record.document

@@ -159,7 +159,7 @@ async def _read(
 
 def _decrypt(identities: Identities, record: AccessKeyRecord) -> ServiceAccount:
     assert record.service_account is not None
-    secret = identities.credentials.open_secret(record)
+    secret = identities.credentials.decrypt_secret(record)
     return ServiceAccount(
         record.access_key, secret, record.service_account, record.expires_ms, record.user_id
     )

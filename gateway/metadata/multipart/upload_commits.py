@@ -99,14 +99,14 @@ async def commit_part(
     garbage_key = keys.garbage(part.data.blob)
     (previous,) = await metadata.metastore.get_many((part_key,))
     wanted = (upload.key, part_key, garbage_key, *(compare.key for compare in stored.compares))
-    attempts = metadata.transactions.object_attempts("part upload")
+    attempts = metadata.transactions.commit_attempts("part upload")
     with UnknownOutcomeGuard() as guard:
         while await attempts.next():
             if attempts.number:
                 bucket, found = await _read_with_bucket(metadata, bucket, wanted)
                 found_upload, previous, garbage, *compared = found
                 # Even if the last attempt certainly failed, an earlier one may have arrived late.
-                if guard.is_unknown and _part_was_applied(part, previous, garbage):
+                if guard.is_unknown and _part_was_committed(part, previous, garbage):
                     return
                 current = decode_upload_entry(found_upload)
                 if current is None or current.record.state != OPEN:
@@ -135,14 +135,14 @@ async def commit_part(
                 absent(garbage_key),
                 *stored.compares,
             )
-            growth = partial(_growth_of_part, part, previous)
+            growth = partial(_usage_added_by_part, part, previous)
             applied = await metadata.quotas.run(bucket, growth, Txn(compares, tuple(writes)))
             if applied.succeeded:
                 return
             guard.is_unknown = guard.is_unknown or not applied.certain
 
 
-def _part_was_applied(part: PartRecord, found: KeyValue | None, garbage: KeyValue | None) -> bool:
+def _part_was_committed(part: PartRecord, found: KeyValue | None, garbage: KeyValue | None) -> bool:
     """Return whether a part whose commit response was lost was in fact committed.
 
     The part counts as committed even if it has since been replaced.
@@ -154,7 +154,7 @@ def _part_was_applied(part: PartRecord, found: KeyValue | None, garbage: KeyValu
     return decode(GarbageRecord, garbage.value).commit_id == part.commit_id
 
 
-def _growth_of_part(part: PartRecord, previous: KeyValue | None) -> UsageAmount:
+def _usage_added_by_part(part: PartRecord, previous: KeyValue | None) -> UsageAmount:
     """Return how much a part adds to its bucket's usage, less the part that it replaces."""
     replaced = 0 if previous is None else decode(PartRecord, previous.value).size_bytes
     return UsageAmount(part.size_bytes - replaced)
@@ -256,7 +256,7 @@ async def finish(
             operations=operations,
             extra_write=lambda made: Put(
                 keys.finished_upload_key(upload.key),
-                encode(_completed_record(upload.record, made, now_ms)),
+                encode(_completed_upload_record(upload.record, made, now_ms)),
             ),
             counted_bytes=record.size_bytes + sum(part.record.size_bytes for part in unused),
             cause=cause,
@@ -266,7 +266,9 @@ async def finish(
         raise CommitPreconditionFailed(upload.key) from error
 
 
-def _completed_record(upload: UploadRecord, record: ObjectRecord, now_ms: int) -> UploadRecord:
+def _completed_upload_record(
+    upload: UploadRecord, record: ObjectRecord, now_ms: int
+) -> UploadRecord:
     """Return the record of a completed upload: enough to repeat the response, but no blobs."""
     result = msgspec.structs.replace(
         record, data=None, parts=(), manifest=None, headers=(), metadata=()

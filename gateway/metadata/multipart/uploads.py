@@ -83,7 +83,7 @@ _ID_SIZE_BYTES = 16
 _TIME_SIZE_BYTES = 6
 
 PartTableCheck = Callable[[BlobRef, bytes], Awaitable[bool]]
-"""A callback that tells whether a manifest blob lists another blob (True if unknown)."""
+"""A callback that tells whether an object's stored part list includes a blob (True if unknown)."""
 
 
 class UploadEntry(NamedTuple):
@@ -306,7 +306,7 @@ async def remaining_parts(
 ) -> AsyncIterator[list[PartRecord]]:
     """Yield pages of an aborted upload's parts, whose blobs are to be deleted.
 
-    Damaged part records are skipped, which leaves their blobs to the sweep.
+    Damaged part records are skipped, which leaves their blobs to the orphan sweep.
     """
     async for page in _part_pages(metastore, upload_id):
         parts: list[PartRecord] = []
@@ -331,14 +331,14 @@ async def clean_up_stale_uploads(metastore: Metastore, age_ms: Callable[[UploadE
     for family in (keys.UPLOADS, keys.FINISHED_UPLOADS):
         async for page in _upload_pages(metastore, family):
             for entry in page:
-                change = _cleanup_write(entry, age_ms(entry))
+                change = _stale_upload_write(entry, age_ms(entry))
                 if change is not None:
                     txn = Txn((key_unchanged_condition(entry.key, entry.mod_revision),), (change,))
                     changed += (await metastore.txn(txn)).succeeded
     return changed
 
 
-def _cleanup_write(entry: UploadEntry, age_ms: int) -> Put | DeleteRange | None:
+def _stale_upload_write(entry: UploadEntry, age_ms: int) -> Put | DeleteRange | None:
     if entry.record.state == DONE and age_ms >= DONE_RETENTION_MS:
         return DeleteRange(entry.key)
     if entry.record.state == COMPLETING and age_ms >= STALE_COMPLETION_MS:
@@ -446,9 +446,9 @@ async def _any_part_uses_blob(metastore: Metastore, upload_id: bytes, blob: byte
 async def _any_copy_uses_blob(
     metastore: Metastore, upload_id: UploadId, blob: bytes, table_names: PartTableCheck | None
 ) -> bool:
-    """Return whether a record that references the upload's group lists the blob.
+    """Return whether any copy or version that shares the upload's data uses this blob.
 
-    Copies list all their source's blobs, so the first reference usually settles a blob in use.
+    Copies list all their source's blobs, so the first reference usually finds a blob in use.
     """
     references = keys.group_references_prefix(upload_id)
     start, end = references, prefix_end(references)
@@ -473,10 +473,10 @@ def _part_pages(metastore: Metastore, upload_id: bytes) -> AsyncIterator[RangeRe
 
 async def _upload_pages(metastore: Metastore, family: bytes) -> AsyncIterator[list[UploadEntry]]:
     async for page in iter_pages_with_prefix(metastore, family, page_keys=PAGE_RECORDS):
-        yield list(_readable_entries(page.kvs))
+        yield list(_decode_readable_uploads(page.kvs))
 
 
-def _readable_entries(kvs: Iterable[KeyValue]) -> Iterator[UploadEntry]:
+def _decode_readable_uploads(kvs: Iterable[KeyValue]) -> Iterator[UploadEntry]:
     """Decode upload records, skipping damaged ones."""
     for kv in kvs:
         with contextlib.suppress(RecordError):

@@ -34,8 +34,8 @@ from gateway.metadata.objects import version_txns
 from gateway.metadata.objects.event_queue import queue_event
 from gateway.metadata.objects.imported_versions import (
     as_imported,
-    require_removable,
-    require_supersedable,
+    require_import_may_remove,
+    require_import_may_supersede,
 )
 from gateway.metadata.objects.preconditions import check_delete_conditions, check_write_conditions
 from gateway.metadata.objects.version_store import VersionStore
@@ -176,7 +176,7 @@ class Commits:
             compares = (*compares, key_unchanged_condition(source.record_key, source.mod_revision))
             is_copy = source.record_key != record_key
             if is_copy and not reduced_width:
-                reduced_width = await self._has_reduced_width(source.record_key)
+                reduced_width = await self._awaits_reencoding(source.record_key)
         write = _PendingWrite(
             record_key,
             record,
@@ -194,7 +194,7 @@ class Commits:
         )
         return await self._commit_write(entry, write, previous, presumed=presumed)
 
-    async def _has_reduced_width(self, source_key: bytes) -> bool:
+    async def _awaits_reencoding(self, source_key: bytes) -> bool:
         """Return whether a copy's source has fewer shards than intended and awaits re-encoding.
 
         The re-encoding marker stays at the source's key for as long as the source record is
@@ -212,8 +212,8 @@ class Commits:
         presumed: bool,
     ) -> ObjectRecord:
         object_key, record, conditions = write.object_key, write.record, write.conditions
-        state = _unversioned_state(object_key, previous)
-        attempts = self._transactions.object_attempts("write", conditional=conditions is not None)
+        state = _unversioned_key_state(object_key, previous)
+        attempts = self._transactions.commit_attempts("write", conditional=conditions is not None)
         with (
             UnknownOutcomeGuard() as guard,
             self._transactions.key_locks.for_key(object_key) as lock,
@@ -252,7 +252,7 @@ class Commits:
     async def _read_for_write(
         self, entry: BucketEntry, write: _PendingWrite
     ) -> tuple[BucketEntry, KeyState]:
-        """Read the keys that a write compares, and raise if it can no longer succeed."""
+        """Read the metadata that a write depends on, and raise if it can no longer succeed."""
         wanted = [compare.key for compare in write.preconditions]
         if write.is_new:
             wanted.append(keys.garbage(write.record.group))
@@ -267,12 +267,12 @@ class Commits:
     def _replace_object(
         self, entry: BucketEntry, state: KeyState, write: _PendingWrite
     ) -> RecordChange:
-        """Return the change that makes a write the key's only record, in an unversioned bucket."""
+        """Return the change that creates or overwrites an object in an unversioned bucket."""
         object_key, record, previous = write.object_key, write.record, state.present
         if record.imported is not None:
             if record.version_id:  # only a versioned bucket can keep the id
                 raise PreconditionFailed(IMPORT_HEADER)
-            require_removable(write.cause, previous)
+            require_import_may_remove(write.cause, previous)
         now_ms = self._clock.now_ms()
         writes = blob_groups.replace_record_writes(
             object_key, record, write.value, None if previous is None else previous.record, now_ms
@@ -287,7 +287,7 @@ class Commits:
     async def _add_version(
         self, entry: BucketEntry, state: KeyState, record: ObjectRecord, write: _PendingWrite
     ) -> RecordChange:
-        """Return the change that adds a write as a version. `record` has the last attempt's id."""
+        """Return the change that adds a version. On a retry, `record` has the id last tried."""
         if await self._find_existing_replica(entry, state.object_key, write.cause) is not None:
             raise PreconditionFailed(REPLICA_HEADER)  # the new blob is not needed
         record = await self._with_final_id_and_order(entry, state, record, write.cause)
@@ -305,7 +305,7 @@ class Commits:
     async def _apply(
         self, entry: BucketEntry, state: KeyState, change: RecordChange, write: _PendingWrite
     ) -> TxnOutcome:
-        """Run a change in one transaction with the other conditions and writes of its commit."""
+        """Commit a record change together with the extra conditions and operations of `write`."""
         record, replaced = change.record, change.replaced
         compares = (entry.unchanged_condition_for(write.cause), *change.compares)
         if write.is_new:
@@ -383,7 +383,7 @@ class Commits:
     async def _with_final_id_and_order(
         self, entry: BucketEntry, state: KeyState, record: ObjectRecord, cause: EventCause | None
     ) -> ObjectRecord:
-        """Return the record with its final version id and order, above the current version's.
+        """Return the record with a version id and sort order that make it the newest version.
 
         A replica or an imported version keeps its own id instead, and therefore its position among
         the versions.
@@ -417,7 +417,7 @@ class Commits:
         if state.present is None:
             return
         if record.order > state.order:
-            require_supersedable(record.imported.source, state.present.record)
+            require_import_may_supersede(record.imported.source, state.present.record)
         (taken,) = await self._metastore.get_many([keys.version(state.object_key, record.order)])
         if record.order == state.order or taken is not None:
             raise PreconditionFailed(IMPORT_HEADER)
@@ -448,8 +448,8 @@ class Commits:
         Raises PreconditionFailed, NoSuchKey, NoSuchBucket, ConditionalConflict, TooMuchContention
         or OutcomeUnknown.
         """
-        state, marker = _unversioned_state(record_key, previous), None
-        attempts = self._transactions.object_attempts("delete", conditional=conditions is not None)
+        state, marker = _unversioned_key_state(record_key, previous), None
+        attempts = self._transactions.commit_attempts("delete", conditional=conditions is not None)
         with self._transactions.key_locks.for_key(record_key) as lock:
             while await attempts.next():
                 if attempts.number:
@@ -464,12 +464,12 @@ class Commits:
                     known = await self._find_existing_replica(entry, record_key, cause)
                     if known is not None:
                         return CommittedDelete(None, known.record)
-                    marker, txn = await self._add_marker_txn(entry, state, marker, cause)
+                    marker, txn = await self._delete_marker_txn(entry, state, marker, cause)
                     was_applied = partial(self._was_committed, record_key, marker)
                 elif state.present is None:
                     return CommittedDelete(None)
                 else:
-                    require_removable(cause, state.present)
+                    require_import_may_remove(cause, state.present)
                     txn = version_txns.delete_txn(
                         entry, (state.present,), cause, self._clock.now_ms()
                     )
@@ -478,14 +478,14 @@ class Commits:
                 if applied.succeeded or (not applied.certain and await was_applied()):
                     return CommittedDelete(state.object, marker)
 
-    async def _add_marker_txn(
+    async def _delete_marker_txn(
         self,
         entry: BucketEntry,
         state: KeyState,
         marker: ObjectRecord | None,
         cause: EventCause | None,
     ) -> tuple[ObjectRecord, Txn]:
-        """Return a delete marker and its transaction. `marker` is that of the last attempt, if any."""
+        """Return a delete marker and its transaction. On a retry, pass the previous `marker`."""
         if cause is not None and cause.imported is not None:
             marker = marker or as_imported(self._versions.new_delete_marker(entry), cause.imported)
         else:
@@ -532,10 +532,10 @@ class Commits:
                         present.append(current)
             size = (
                 blob_groups.DELETES_PER_TXN_MAX
-                if entry.recorded_history is None
+                if entry.history_settings is None
                 else blob_groups.RECORDED_KEYS_PER_TXN_MAX
             )
-            for batch in _batch_by_distinct_groups(present, size):
+            for batch in _batch_without_shared_blobs(present, size):
                 await self._delete_batch(entry, batch, by_key, results, cause)
         return tuple(results[deletion.record_key] for deletion in deletions)
 
@@ -594,12 +594,14 @@ class Commits:
         return found is None or found.create_revision > target.mod_revision
 
 
-def _unversioned_state(object_key: bytes, previous: ObjectEntry | None) -> KeyState:
-    """Return the state of a key in an unversioned bucket, whose lookup found `previous`."""
+def _unversioned_key_state(object_key: bytes, previous: ObjectEntry | None) -> KeyState:
+    """Build the `KeyState` of an unversioned key from its current object, `previous`."""
     return KeyState(object_key, 0 if previous is None else previous.mod_revision, 0, previous)
 
 
-def _batch_by_distinct_groups(entries: Sequence[ObjectEntry], size: int) -> list[list[ObjectEntry]]:
+def _batch_without_shared_blobs(
+    entries: Sequence[ObjectEntry], size: int
+) -> list[list[ObjectEntry]]:
     """Split objects into batches of at most `size`, in which no two share a blob group.
 
     Each delete then writes its own garbage entry and event, even if its record is damaged.

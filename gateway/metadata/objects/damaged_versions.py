@@ -1,4 +1,4 @@
-"""Gives a damaged current record a place among the versions of its key."""
+"""Assigns a sort order to a current version whose metadata record cannot be decoded."""
 
 import msgspec
 
@@ -11,7 +11,7 @@ from placement.metastore.interface import Metastore, Range, prefix_end
 async def place_damaged_version(
     metastore: Metastore, state: KeyState, *, above: int = 0
 ) -> KeyState:
-    """Return a damaged key's state, with the current version above all others and above `above`.
+    """Give a corrupt current version a sort order higher than `above` and all other versions.
 
     Its placeholder otherwise looks like the null version with order 0, and would overwrite that
     version when it becomes noncurrent. The result is valid while `state.compares` hold, because

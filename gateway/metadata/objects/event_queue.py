@@ -22,7 +22,7 @@ from placement.metastore.interface import Put
 TEST_EVENT = "TestEvent"
 DELETE_EVENT = "Delete"
 MARKER_CREATED_EVENT = "DeleteMarkerCreated"
-"""The two event names for removing an object."""
+"""The event name for a delete that creates a delete marker."""
 TRANSITION_EVENT = "LifecycleTransition"
 _REMOVAL_EVENT_FAMILIES = ("ObjectRemoved", "LifecycleExpiration")
 
@@ -37,7 +37,7 @@ class FailedReplication(Record, frozen=True, kw_only=True):
 
 
 class MinioEventDetails(Record, frozen=True, kw_only=True):
-    """The fields of the object's record that only MinIO's format has. A removal has none."""
+    """Object metadata that only MinIO-format events include. Delete events have none."""
 
     content_type: str | None = None
     headers: tuple[tuple[str, str], ...] = ()

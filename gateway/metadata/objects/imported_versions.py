@@ -1,4 +1,4 @@
-"""Marks the records of imported versions, and keeps an import away from what clients wrote.
+"""Marks versions as imported, and stops an import from changing objects that clients wrote.
 
 Callers check the record that their transaction requires to be unchanged, so a client's write is
 safe even if it races with the import.
@@ -27,7 +27,7 @@ _ETAG: Final = re.compile(r"([0-9a-f]{32})(?:-([1-9][0-9]{0,4}))?")
 
 
 def as_imported(record: ObjectRecord, request: ImportRequest) -> ObjectRecord:
-    """Return the record with the identity that the version has in the source.
+    """Return the record with the version id and time that it has in the import's source.
 
     Only an encrypted version adopts the source's ETag. Other ETags must stay digests of the data,
     which the scrub verifies. Raises PreconditionFailed if the request names no version.
@@ -50,8 +50,8 @@ def as_imported(record: ObjectRecord, request: ImportRequest) -> ObjectRecord:
     )
 
 
-def with_imported_state(record: ObjectRecord) -> ObjectRecord:
-    """Return the record of an imported version, noting that its tags and lock are the source's."""
+def with_tags_and_lock_digest(record: ObjectRecord) -> ObjectRecord:
+    """Return the record with a digest of its imported tags and lock, to detect later changes."""
     assert record.imported is not None
     mark = msgspec.structs.replace(record.imported, state=_tags_and_lock_digest_of(record))
     return msgspec.structs.replace(record, imported=mark)
@@ -64,7 +64,7 @@ def require_imported(source: bytes, record: ObjectRecord) -> None:
         raise PreconditionFailed(IMPORT_HEADER)
 
 
-def require_removable(cause: EventCause | None, version: ObjectEntry | None) -> None:
+def require_import_may_remove(cause: EventCause | None, version: ObjectEntry | None) -> None:
     """Raise PreconditionFailed if `cause` is an import that must not delete or replace `version`."""
     if cause is None or cause.imported is None or version is None:
         return
@@ -73,7 +73,7 @@ def require_removable(cause: EventCause | None, version: ObjectEntry | None) -> 
         require_imported(source, record)
 
 
-def require_supersedable(source: bytes, current: ObjectRecord) -> None:
+def require_import_may_supersede(source: bytes, current: ObjectRecord) -> None:
     """Raise PreconditionFailed if an import would make a client's version noncurrent."""
     origin = version_origin(source, current.imported, current.headers)
     if origin is VersionOrigin.CLIENT and current.replication != ReplicationStatus.REPLICA:

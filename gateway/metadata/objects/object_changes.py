@@ -88,13 +88,13 @@ class ObjectChanges:
             self._metastore, [keys.delete_marker_key(each.kv.key) for each in deletions]
         )
         for deletion, marker in zip(deletions, newest, strict=True):
-            if marker is not None or _had_versions(deletion):
-                marker = await self._marker_at_deletion(deletion, marker)
+            if marker is not None or _was_versioned_object(deletion):
+                marker = await self._find_marker_of_deletion(deletion, marker)
             if marker is not None:
                 found[deletion.kv] = record_or_placeholder(marker.key, marker.value)
         return found
 
-    async def _marker_at_deletion(
+    async def _find_marker_of_deletion(
         self, deletion: Event, newest: KeyValue | None
     ) -> KeyValue | None:
         """Return the delete marker that a deletion created, even if it was replaced since."""
@@ -109,7 +109,7 @@ class ObjectChanges:
         return found.kvs[0] if found.kvs else None
 
 
-def _had_versions(deletion: Event) -> bool:
+def _was_versioned_object(deletion: Event) -> bool:
     previous = deletion.previous
     return previous is not None and record_or_placeholder(previous.key, previous.value).order > 0
 

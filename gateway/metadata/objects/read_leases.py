@@ -24,7 +24,7 @@ from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import cancel_and_wait
 
 REGISTER_AFTER_SECONDS = 6.0
-"""How long a read runs before it is registered. This is far below the garbage grace period
+"""How long a read runs before it blocks garbage collection. This is far below the grace period
 (`ops.keeper.gc.garbage.GRACE_SECONDS`), because the metadata store may be unavailable for a while.
 """
 UPDATE_INTERVAL_SECONDS = 2.0
@@ -48,7 +48,7 @@ class ActiveRead:
         self.ended = False
 
 
-class ProtectedStream:
+class GcProtectedStream:
     """A stream whose object is protected from garbage collection until the stream ends."""
 
     def __init__(self, stream: ResponseStream, reading: ActiveRead) -> None:
@@ -65,7 +65,7 @@ class ProtectedStream:
 
 
 class LongReads:
-    """Tracks one process's reads, and registers the long ones in the metadata store."""
+    """Tracks a process's reads, and protects the data of long ones from garbage collection."""
 
     def __init__(self, metastore: Metastore, clock: Clock) -> None:
         self._metastore = metastore
@@ -97,7 +97,7 @@ class LongReads:
         finally:
             # End the read on failure too: a traceback may keep this frame alive for a long time.
             reading.ended = isinstance(found, bytes)
-        return found if isinstance(found, bytes) else ProtectedStream(found, reading)
+        return found if isinstance(found, bytes) else GcProtectedStream(found, reading)
 
     async def close(self) -> None:
         """Stop tracking reads and revoke the lease, which ends their protection."""

@@ -80,7 +80,7 @@ class Renames:
         """
         assert rename.source != rename.destination
         unknown_at_revision: int | None = None
-        attempts = self._transactions.object_attempts("rename")
+        attempts = self._transactions.commit_attempts("rename")
         with UnknownOutcomeGuard() as guard:
             while await attempts.next():
                 entry, source, others = await self._versions.read_key_state(
@@ -128,7 +128,12 @@ class Renames:
         left = source.object.record
         events = (
             *queue_event(
-                entry, _removal_cause(cause), source.object_key, left, now_ms, kind=DELETE_EVENT
+                entry,
+                _removal_event_cause(cause),
+                source.object_key,
+                left,
+                now_ms,
+                kind=DELETE_EVENT,
             ),
             *queue_event(entry, cause, destination.object_key, record, now_ms),
         )
@@ -152,7 +157,7 @@ class Renames:
         marker = self._versions.as_newest_version(
             entry, source, self._versions.new_delete_marker(entry)
         )
-        marked = add_version(entry, source, marker, _removal_cause(cause), now_ms)
+        marked = add_version(entry, source, marker, _removal_event_cause(cause), now_ms)
         copied = add_version(
             entry, destination, record, cause, now_ms, reduced_width=source.reduced_width
         )
@@ -178,5 +183,5 @@ def _renamed_record(rename: RenameRequest, found: ObjectRecord) -> ObjectRecord:
     )
 
 
-def _removal_cause(cause: EventCause | None) -> EventCause | None:
+def _removal_event_cause(cause: EventCause | None) -> EventCause | None:
     return None if cause is None else cause._replace(event="ObjectRemoved")

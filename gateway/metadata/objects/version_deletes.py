@@ -36,8 +36,8 @@ class VersionDelete(NamedTuple):
     bypass_governance: bool = False
 
 
-class VersionDeletes:
-    """Deletes versions in batches, with the results of `VersionStore.delete_version`."""
+class BatchVersionDeleter:
+    """Deletes versions in batches, with the same results as deleting them one at a time."""
 
     def __init__(
         self,
@@ -100,13 +100,13 @@ class VersionDeletes:
         cause: EventCause | None,
         results: dict[int, VersionDeleteResult],
     ) -> None:
-        """Delete a batch in one transaction, and add to `results` by position in the request.
+        """Delete noncurrent versions in one transaction, filling `results` by request position.
 
         A version that must be deleted alone gets no result.
         """
         maybe_deleted: dict[int, ObjectEntry] = {}
         conditional = any(each.conditions is not None for each in batch.values())
-        attempts = self._transactions.object_attempts("delete", conditional=conditional)
+        attempts = self._transactions.commit_attempts("delete", conditional=conditional)
         while await attempts.next():
             entry, found = await self._find(entry, object_key, batch)
             targets: dict[int, ObjectEntry] = {}

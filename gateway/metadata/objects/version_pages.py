@@ -76,7 +76,7 @@ class BucketVersions:
         elif start.origin is StartMode.PAST:
             bound = prefix_end(bound)
         elif start.below is not None and family.startswith(keys.VERSIONS):
-            bound += keys.KEY_TERMINATOR + keys.order_suffix(start.below) + b"\x00"
+            bound += keys.KEY_TERMINATOR + keys.version_order_suffix(start.below) + b"\x00"
         begin, end = max(first, bound), prefix_end(first)
         # The key's current version is read again and dropped, so leave room for it.
         limit += start.below is not None

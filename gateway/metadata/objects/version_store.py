@@ -29,7 +29,7 @@ from gateway.metadata.objects import version_txns, versions
 from gateway.metadata.objects.damaged_versions import place_damaged_version
 from gateway.metadata.objects.event_queue import queue_event
 from gateway.metadata.objects.imported_versions import (
-    require_removable,
+    require_import_may_remove,
 )
 from gateway.metadata.objects.preconditions import check_delete_conditions
 from gateway.metadata.objects.version_pages import BucketVersions, SnapshotReader
@@ -82,7 +82,7 @@ class VersionStore:
     # New versions
 
     def stamp(self, entry: BucketEntry, previous: ObjectEntry | None) -> VersionStamp:
-        """Return a version id, and an order above that of `previous`, for a new record.
+        """Return a version id and sort order for a version that is newer than `previous`.
 
         The commit replaces them if a newer version has appeared.
         """
@@ -98,7 +98,7 @@ class VersionStore:
     def as_newest_version(
         self, entry: BucketEntry, state: KeyState, record: ObjectRecord
     ) -> ObjectRecord:
-        """Return the record with a new version id, and an order above the current version's."""
+        """Return the record with a new version id and a sort order that makes it the newest."""
         stamp = self.stamp(entry, state.present)
         return msgspec.structs.replace(record, version_id=stamp.version_id, order=stamp.order)
 
@@ -165,7 +165,7 @@ class VersionStore:
             null_suffix = order
 
     async def _full_version_id(self, object_key: bytes, random: bytes) -> bytes:
-        """Find the version id that ends in these random bytes, or else return an unused id."""
+        """Expand a MinIO UUID to the stored version id, or return an id that matches nothing."""
         async for kv in self._all_versions(object_key):
             if random not in kv.value:  # much cheaper than decoding
                 continue
@@ -193,7 +193,7 @@ class VersionStore:
             if kv is not None:
                 yield kv
 
-    async def current_marker(self, entry: BucketEntry, key: str) -> ObjectEntry | None:
+    async def current_delete_marker(self, entry: BucketEntry, key: str) -> ObjectEntry | None:
         """Return the key's current delete marker, for responses that explain a missing object."""
         if not entry.record.versioning:
             return None
@@ -204,7 +204,7 @@ class VersionStore:
     async def read_key_state(
         self, entry: BucketEntry, object_key: bytes, *others: bytes
     ) -> tuple[BucketEntry, KeyState, Sequence[KeyValue | None]]:
-        """Read a key's state atomically with its bucket and `others`. Raises NoSuchBucket."""
+        """Read a key's current version, bucket and `others` atomically. Raises NoSuchBucket."""
         own = versions.state_keys(object_key)
         bucket, *found = await self._metastore.get_many((entry.key, *own, *others))
         entry = self._buckets.require_same_bucket(entry, bucket)
@@ -214,7 +214,7 @@ class VersionStore:
     async def complete_key_state(
         self, entry: BucketEntry, object_key: bytes, found: Sequence[KeyValue | None]
     ) -> KeyState:
-        """Return a key's state from what was found at its `state_keys`, reading more if needed."""
+        """Build a `KeyState` from the values read at `state_keys`, reading more if needed."""
         state, pointer = versions.decode_key_state(object_key, found), found[-1]
         if pointer is not None and entry.record.versioning != ENABLED:
             key = keys.noncurrent_versions_prefix(object_key) + _null_version_suffix(pointer)
@@ -276,14 +276,14 @@ class VersionStore:
         """
         object_key = entry.object_key(key)
         maybe_deleted: ObjectEntry | None = None
-        attempts = self._transactions.object_attempts("delete", conditional=conditions is not None)
+        attempts = self._transactions.commit_attempts("delete", conditional=conditions is not None)
         while await attempts.next():
             entry, found = await self.find_with_bucket(entry, object_key, version_id)
             if maybe_deleted is not None and not _is_same_version(maybe_deleted, found):
                 return maybe_deleted  # it was deleted, at the latest just before its replacement
             if found is None:
                 return None
-            require_removable(cause, found)
+            require_import_may_remove(cause, found)
             self.require_deletable(entry, found, conditions, bypass=bypass_governance)
             txn = await self._delete_version_txn(entry, object_key, found, cause)
             if txn is not None:
@@ -346,8 +346,8 @@ class VersionStore:
 
 
 def _null_version_suffix(pointer: KeyValue) -> bytes:
-    """Return the suffix of the version key that a null version's pointer refers to."""
-    return keys.order_suffix(int.from_bytes(pointer.value, "big"))
+    """Return the key suffix of a noncurrent null version, given the record that points to it."""
+    return keys.version_order_suffix(int.from_bytes(pointer.value, "big"))
 
 
 def _is_same_version(version: ObjectEntry, found: ObjectEntry | None) -> bool:

@@ -12,7 +12,7 @@ from gateway.metadata.objects import versions
 from gateway.metadata.objects.event_queue import DELETE_EVENT, MARKER_CREATED_EVENT, queue_event
 from gateway.metadata.objects.versions import KeyState
 from gateway.metadata.records import ObjectRecord, encode
-from gateway.metadata.transactions.blob_groups import build_wide_txn
+from gateway.metadata.transactions.blob_groups import build_nested_txn
 from placement.metastore.interface import Compare, Operation, Txn, absent, key_unchanged_condition
 
 
@@ -71,7 +71,7 @@ def delete_txn(
                 entry, cause, each.record_key, each.record, now_ms, kind=DELETE_EVENT
             )
     compares = (entry.unchanged_condition_for(cause), *map(_version_unchanged_condition, targets))
-    return build_wide_txn(compares, versions.remove(targets, now_ms).operations(events))
+    return build_nested_txn(compares, versions.remove(targets, now_ms).operations(events))
 
 
 def delete_current_txn(

@@ -75,7 +75,7 @@ class KeyState(msgspec.Struct, frozen=True, gc=False):
 
 
 def state_keys(object_key: bytes) -> tuple[bytes, ...]:
-    """Return the keys to read for `decode_key_state`, followed by the null version's pointer."""
+    """Return the keys of an object, its delete and re-encode markers and null version pointer."""
     return (
         object_key,
         keys.delete_marker_key(object_key),
@@ -85,7 +85,7 @@ def state_keys(object_key: bytes) -> tuple[bytes, ...]:
 
 
 def decode_key_state(object_key: bytes, found: Sequence[KeyValue | None]) -> KeyState:
-    """Return a key's state, without its null version, from what was found at its `state_keys`."""
+    """Decode the values read at `state_keys`. The noncurrent null version is not loaded."""
     on_object, on_marker, reencode, _ = found
     current = on_object or on_marker
     return KeyState(
@@ -159,7 +159,7 @@ def make_current_writes(
         if record.version_id or present.record.version_id:
             _make_noncurrent(writes, state, present, new_group=record.group)
         else:
-            _release_group(writes, present, now_ms, successor=record)
+            _release_blob_group(writes, present, now_ms, successor=record)
     if state.null is not None and not record.version_id:
         _remove_version(writes, state.null, now_ms)
     return writes
@@ -199,7 +199,7 @@ def rename(source: KeyState, destination: KeyState, record: ObjectRecord, now_ms
     if record.group_owner:
         writes.put(keys.group_reference_key(record.group, destination.object_key), b"")
     if destination.present is not None:
-        _release_group(writes, destination.present, now_ms, successor=record)
+        _release_blob_group(writes, destination.present, now_ms, successor=record)
     if source.reduced_width:
         writes.delete(keys.reencode_marker_key(source.object_key))
         writes.put(keys.reencode_marker_key(destination.object_key), b"")
@@ -248,7 +248,7 @@ def promote(
             writes.delete(keys.reencode_marker_key(newest.record_key))
             if not marker:
                 writes.put(keys.reencode_marker_key(target), b"")
-    _release_group(writes, present, now_ms, successor=successor)
+    _release_blob_group(writes, present, now_ms, successor=successor)
     return writes
 
 
@@ -290,18 +290,18 @@ def _remove_version(writes: WriteSet, version: ObjectEntry, now_ms: int) -> None
         writes.delete(
             keys.null_version_pointer_key(keys.current_key_of_version(version.record_key))
         )
-    _release_group(writes, version, now_ms, successor=None)
+    _release_blob_group(writes, version, now_ms, successor=None)
 
 
-def _release_group(
+def _release_blob_group(
     writes: WriteSet, version: ObjectEntry, now_ms: int, *, successor: ObjectRecord | None
 ) -> None:
-    """Release a version's blob group, and queue it as garbage unless the successor uses it."""
+    """Release a version's blobs, and queue them as garbage unless the new version uses them."""
     record = version.record
     if record.delete_marker:
         return
     if record.group_owner:
         writes.delete(keys.group_reference_key(record.group, version.record_key))
     if successor is None or successor.group != record.group:
-        garbage = blob_groups.garbage_write(version.record_key, record, now_ms)
+        garbage = blob_groups.queue_garbage_put(version.record_key, record, now_ms)
         writes.put(garbage.key, garbage.value)

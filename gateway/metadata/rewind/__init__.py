@@ -1,1 +1,1 @@
-"""The commits of a rewind, which give objects their past state."""
+"""Plans and commits rewinds, which restore a bucket's objects to an earlier state."""

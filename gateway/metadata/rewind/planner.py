@@ -11,8 +11,8 @@ from gateway.metadata.errors import BucketHistoryOff, NoSuchBucket, QuotaExceede
 from gateway.metadata.history_format import history_keys
 from gateway.metadata.history_format.history_records import (
     PURGED,
-    decode_retained,
-    decode_retained_with_requester,
+    decode_past_object,
+    decode_past_object_and_requester,
 )
 from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.history_format.rewind_records import RewindPass, RewindScope
@@ -23,7 +23,7 @@ from gateway.metadata.rewind.replay import KeyReplay
 from gateway.metadata.rewind.rules import (
     WRITING_ACTIONS,
     DeletedVersion,
-    KeyContext,
+    KeyRewindState,
     RestoreAction,
     decide_copy,
     decide_deleted_version_restore,
@@ -38,13 +38,13 @@ from placement.metastore.interface import KeyValue, Range, RangeResult, prefix_e
 from placement.metastore.pages import get_all, iter_keys
 
 ITEMS_PER_CALL: Final = 28
-"""Maximum number of items planned at once. They fit into one read and usually one transaction."""
+"""Maximum keys or versions that a rewind plans at once: one read, and usually one transaction."""
 _STATES_IN_FIRST_READ: Final = 4
 _STATES_PER_READ: Final = 500
 
 
 class RestoreItem(NamedTuple):
-    """A key to restore, or with `deleted_version` the `V/` entry of one of its versions.
+    """A key to restore, or one of its deleted versions if `deleted_version` has a history key.
 
     If `instant` is set, the item counts only if that is the key's first change after the rewind's
     instant. A key that changed many times is then handled once, without remembering any keys.
@@ -56,18 +56,18 @@ class RestoreItem(NamedTuple):
 
 
 class Restore(NamedTuple):
-    """A rewind's action on one item. `record` is restored or deleted, and None if unknown."""
+    """What a rewind does to one key. `record` is the version restored or deleted, if known."""
 
     key: bytes
     action: RestoreAction
     record: ObjectRecord | None
 
 
-class ItemState(NamedTuple):
-    """An item's past and current state. `is_rewound` means that this rewind has changed its key."""
+class RestoreState(NamedTuple):
+    """The past and current state of a key to restore. `is_rewound` if this rewind changed it."""
 
     item: RestoreItem
-    context: KeyContext
+    context: KeyRewindState
     deleted: DeletedVersion | None
     is_rewound: bool
 
@@ -80,7 +80,7 @@ class ItemState(NamedTuple):
 
 
 class _PastState(NamedTuple):
-    """Whether an item may need restoring, and the record that its key should have."""
+    """Whether a key or version may need restoring, and the object record to restore the key to."""
 
     is_relevant: bool
     record: ObjectEntry | None
@@ -88,7 +88,7 @@ class _PastState(NamedTuple):
 
 
 class RestorePlanner:
-    """Compares keys with their state at a rewind's instant.
+    """Decides what a rewind must restore, by comparing keys with their state at its target time.
 
     Methods raise NoSuchBucket, BucketHistoryOff and MetastoreUnavailable. `generation` is the one
     that began with the rewind, or 0 in a preview.
@@ -113,7 +113,7 @@ class RestorePlanner:
             raise NoSuchBucket(scope.bucket)
         if destination.bucket_id != scope.destination_id:
             raise NoSuchBucket(scope.destination)
-        history = source.recorded_history
+        history = source.history_settings
         if history is None or history.started_us != scope.started_us:
             raise BucketHistoryOff(scope.bucket)
         return source, destination
@@ -125,7 +125,7 @@ class RestorePlanner:
         rewind_pass: RewindPass,
         planned: UsageAmount,
     ) -> tuple[list[Restore], UsageAmount]:
-        """Return what restoring the items would do, and `planned` with their growth added."""
+        """Return the actions that would restore the items, and `planned` plus the usage added."""
         restores = []
         for each in await self.read(entry, items):
             action, growth = self.decide(entry, each, rewind_pass, planned)
@@ -135,9 +135,9 @@ class RestorePlanner:
         return restores, planned
 
     def decide(
-        self, entry: BucketEntry, found: ItemState, rewind_pass: RewindPass, planned: UsageAmount
+        self, entry: BucketEntry, found: RestoreState, rewind_pass: RewindPass, planned: UsageAmount
     ) -> tuple[RestoreAction, UsageAmount]:
-        """Return the action on an item, and how much it adds to the usage of the bucket `entry`.
+        """Return how to restore a key or version, and the usage that adds to bucket `entry`.
 
         `planned` is the growth of earlier items that the bucket's usage does not include yet.
         """
@@ -162,14 +162,14 @@ class RestorePlanner:
         return action, growth
 
     def range_of_changes_since_start(self, object_key: bytes) -> tuple[bytes, bytes] | None:
-        """Return the range of a key's changes since the rewind began, if those must be kept."""
+        """Return an object's history range since the rewind began. None in a preview or copy."""
         if not self._generation:
             return None
         prefix = history_keys.past_objects_prefix(object_key)
         return prefix + Instant(self._generation, 0).encode(), prefix_end(prefix)
 
-    async def read(self, entry: BucketEntry, items: Sequence[RestoreItem]) -> list[ItemState]:
-        """Read the state of each item, leaving out those that the rewind does not concern.
+    async def read(self, entry: BucketEntry, items: Sequence[RestoreItem]) -> list[RestoreState]:
+        """Read the past and current state of keys to restore, skipping unaffected ones.
 
         The history is read last. If it has no entry for a key then, the record that was read
         before is the key's past state.
@@ -182,7 +182,7 @@ class RestorePlanner:
             if entry.record.versioning:
                 wanted |= dict.fromkeys(_version_keys(item, target))
         records = await self._get_many(list(wanted))
-        ranges = [self._first_changes_range(key) for key in sources]
+        ranges = [self._history_range_after_target(key) for key in sources]
         ranges += (
             Range(*each, limit=1)
             for each in map(self.range_of_changes_since_start, sources)
@@ -205,15 +205,17 @@ class RestorePlanner:
                 state.present is not None
                 and (state.is_damaged or not state.present.record.version_id)
             )
-            context = KeyContext(
+            context = KeyRewindState(
                 without_blocked_acl(entry, past) if past and self._scope.is_in_place else past,
                 state,
                 has_null_version,
                 was_written=bool(later),
-                replica_order=await self._find_replica_order(entry, targets[at], past, deleted),
+                replica_order=await self._newest_deleted_order(entry, targets[at], past, deleted),
                 is_unattributed=is_unattributed,
             )
-            found.append(ItemState(item, context, deleted, any(map(self._is_own_change, later))))
+            found.append(
+                RestoreState(item, context, deleted, any(map(self._is_by_this_rewind, later)))
+            )
         return found
 
     async def _read_key_state(
@@ -239,7 +241,7 @@ class RestorePlanner:
         if item.instant is not None and not change.key.endswith(item.instant.encode()):
             return _PastState(False, None)
         if not self._scope.by:
-            return _PastState(change.value != PURGED, decode_retained(change))
+            return _PastState(change.value != PURGED, decode_past_object(change))
         if not item.deleted_version or self._replayed is None or self._replayed[0] != item.key:
             self._replayed = item.key, await self._replay(first, state)
         replay = self._replayed[1]
@@ -249,15 +251,15 @@ class RestorePlanner:
         return _PastState(is_relevant, replay.state, replay.is_unattributed)
 
     async def _replay(self, page: RangeResult, state: KeyState) -> KeyReplay:
-        """Replay a key's changes from the first one in `page` until this rewind changed it."""
+        """Replay a key's history from `page` up to this rewind, omitting the changes to undo."""
         end = prefix_end(history_keys.past_objects_prefix(state.object_key))
-        before, requester = decode_retained_with_requester(page.kvs[0])
+        before, requester = decode_past_object_and_requester(page.kvs[0])
         replay, rest = KeyReplay(before, self._scope.by), page.kvs[1:]
         while True:
             for kv in rest:
-                after, next_requester = decode_retained_with_requester(kv)
+                after, next_requester = decode_past_object_and_requester(kv)
                 replay.apply(before, after, requester)
-                if self._is_own_change(kv):
+                if self._is_by_this_rewind(kv):
                     return replay
                 before, requester = after, next_requester
             if not page.more:
@@ -267,16 +269,16 @@ class RestorePlanner:
             page = await self._metadata.metastore.range(following)
             rest = page.kvs
 
-    def _is_own_change(self, past: KeyValue) -> bool:
-        is_later = 0 < self._generation <= history_keys.instant_of_retained_key(past.key).generation
-        return is_later and decode_retained_with_requester(past)[1] == requesters.REWIND
+    def _is_by_this_rewind(self, past: KeyValue) -> bool:
+        is_later = 0 < self._generation <= history_keys.instant_of_history_key(past.key).generation
+        return is_later and decode_past_object_and_requester(past)[1] == requesters.REWIND
 
     def _deleted_version(
         self, entry: BucketEntry, item: RestoreItem, state: KeyState, records: dict[bytes, KeyValue]
     ) -> DeletedVersion | None:
-        """Return an item's deleted version, or None if it has none that this rewind concerns."""
+        """Return the deleted version that `item` names, or None if this rewind ignores it."""
         retained, by = records.get(item.deleted_version), self._scope.by
-        deleted = None if retained is None else decode_retained(retained)
+        deleted = None if retained is None else decode_past_object(retained)
         if deleted is None:
             return None
         if self._selects_deleters and deleted.record.changed_by not in ("", *by):
@@ -288,14 +290,14 @@ class RestorePlanner:
             places[order] = state.present if order == state.order else stored
         return DeletedVersion(without_blocked_acl(entry, deleted), places)
 
-    async def _find_replica_order(
+    async def _newest_deleted_order(
         self,
         entry: BucketEntry,
         object_key: bytes,
         past: ObjectEntry | None,
         deleted: DeletedVersion | None,
     ) -> int:
-        """Return the highest order among deleted versions that a replica may still show."""
+        """Return the sort order of the newest deleted version that a replica may still have."""
         if entry.replication is None or not self._scope.is_in_place:
             return -1
         if deleted is not None and (
@@ -311,7 +313,7 @@ class RestorePlanner:
             highest = max(highest, keys.order_of_version(kv.key))
         return highest
 
-    def _first_changes_range(self, object_key: bytes) -> Range:
+    def _history_range_after_target(self, object_key: bytes) -> Range:
         prefix = history_keys.past_objects_prefix(object_key)
         limit = _STATES_IN_FIRST_READ if self._scope.by else 1
         return Range(prefix + self._after_instant, prefix_end(prefix), limit)
@@ -321,7 +323,7 @@ class RestorePlanner:
 
 
 def _version_keys(item: RestoreItem, object_key: bytes) -> list[bytes]:
-    """Return the keys that describe an item in a versioned bucket, besides its current object."""
+    """Return the extra metadata keys to read for restoring `item` in a versioned bucket."""
     _, *wanted = state_keys(object_key)
     if item.deleted_version:
         wanted.append(item.deleted_version)

@@ -24,7 +24,7 @@ _REMEMBERED_STATES_MAX: Final = 50_000
 
 
 class KeyReplay:
-    """Applies a key's changes to its earlier `state`, leaving out those of the requesters `by`."""
+    """Computes what an object would be if the requesters in `by` had not changed it."""
 
     def __init__(self, state: ObjectEntry | None, by: Collection[str]) -> None:
         self.state = state
@@ -50,16 +50,16 @@ class KeyReplay:
             self.is_unattributed = True
         if before is not None and isinstance(before.record, UnreadableRecord):
             self.state, self.has_diverged = before, True  # the requester is unknown
-        elif self._is_change_undone(before, after, requester):
+        elif self._should_undo_change(before, after, requester):
             self.has_diverged = True
         elif is_traced and _content_fingerprint(after) in self._intended:
             self.state, self.has_diverged = self._intended[_content_fingerprint(after)], True
         elif _version_order_of(after) < _version_order_of(before) < _version_order_of(self.state):
             pass  # The deleted version was current only because they had deleted a newer one.
-        elif self._makes_undone_state_current(before, after):
+        elif self._exposes_version_to_undo(before, after):
             self.state, self.has_diverged = self._intended[_version_order_of(after)], True
         elif self.has_diverged and before and after and is_update:
-            self._apply_update(before, after)
+            self._apply_tag_or_acl_change(before, after)
         else:
             self.state, self.has_diverged = after, False
             if requester and not is_update and not _deletes_current_version_by_id(before, after):
@@ -73,14 +73,14 @@ class KeyReplay:
             self.original = self.state
         self._remember_state(after)
 
-    def _is_change_undone(
+    def _should_undo_change(
         self, before: ObjectEntry | None, after: ObjectEntry | None, requester: str
     ) -> bool:
         is_selected = requesters.ANY_DELETER in self._by and requester != requesters.REWIND
         return requester in self._by or (is_selected and _is_delete(before, after))
 
     def _remember_state(self, after: ObjectEntry | None) -> None:
-        """Record what is known about the state `after`, in case it becomes current again."""
+        """Remember what to restore instead of `after`, in case a later change brings it back."""
         for identity in (_version_order_of(after), _content_fingerprint(after)):
             if self.is_unattributed and len(self._unattributed_states) < _REMEMBERED_STATES_MAX:
                 self._unattributed_states.add(identity)
@@ -104,17 +104,17 @@ class KeyReplay:
         known = self._unattributed_states
         return identity in known or len(known) == _REMEMBERED_STATES_MAX
 
-    def _makes_undone_state_current(
+    def _exposes_version_to_undo(
         self, before: ObjectEntry | None, after: ObjectEntry | None
     ) -> bool:
-        """Return whether deleting a version by id exposed a state that the rewind must undo."""
+        """Return whether deleting the current version exposed one that the rewind must undo."""
         deleted, uncovered = _version_order_of(before), _version_order_of(after)
         if not _deletes_current_version_by_id(before, after) or uncovered not in self._intended:
             return False
         return _version_order_of(self._intended[uncovered]) != deleted
 
-    def _apply_update(self, before: ObjectEntry, after: ObjectEntry) -> None:
-        """Keep someone else's new tags or ACL, if they were meant for the object that is restored."""
+    def _apply_tag_or_acl_change(self, before: ObjectEntry, after: ObjectEntry) -> None:
+        """Apply a tag or ACL change that is not being undone, if it is to the restored object."""
         if self.state is None or not is_same_write(self.state.record, before.record):
             return
         changed = {
@@ -130,7 +130,7 @@ def _version_order_of(state: ObjectEntry | None) -> int:
 
 
 def _deletes_current_version_by_id(before: ObjectEntry | None, after: ObjectEntry | None) -> bool:
-    """Return whether a change deleted the current version by its id, leaving what was below it."""
+    """Return whether a change permanently deleted the current version, exposing any older one."""
     return _version_order_of(before) > max(_version_order_of(after), 0)
 
 
@@ -150,7 +150,7 @@ def _content_fingerprint(state: ObjectEntry | None) -> Hashable:
 
 
 class SettingsReplay:
-    """Applies changes to a bucket's earlier settings, leaving out those of the requesters `by`.
+    """Computes what a bucket's settings would be if the requesters in `by` had not changed them.
 
     `touched` names the settings that they changed. Others have changed those in `overwritten`
     afterwards, perhaps by editing what they left.

@@ -1,4 +1,4 @@
-"""Gives keys their past state, many in each transaction.
+"""Restores object keys to their state at a past time, many keys in each transaction.
 
 Each transaction requires that its keys have not changed since the rewind began. A client's write
 therefore wins, and a rewind that repeats a step after a crash writes nothing twice.
@@ -18,7 +18,7 @@ from gateway.metadata.errors import (
 )
 from gateway.metadata.history_format.rewind_records import RewindPass, RewindRecord
 from gateway.metadata.records import ObjectRecord
-from gateway.metadata.rewind.planner import ItemState, Restore, RestoreItem, RestorePlanner
+from gateway.metadata.rewind.planner import Restore, RestoreItem, RestorePlanner, RestoreState
 from gateway.metadata.rewind.rules import (
     WRITING_ACTIONS,
     RestoreAction,
@@ -46,8 +46,8 @@ class RewindSuperseded(Exception):
     """The rewind was cancelled, or another keeper has continued it."""
 
 
-class Restorer:
-    """Commits the changes of one step of the rewind that is stored in `running`."""
+class RewindCommitter:
+    """Commits one batch of a bucket rewind. `running` is the rewind's stored progress record."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class Restorer:
         self._planner = RestorePlanner(metadata, rewind.scope, rewind.generation)
 
     async def restore(self, entry: BucketEntry, items: Sequence[RestoreItem]) -> list[Restore]:
-        """Restore the items into the bucket `entry`, and return what was done.
+        """Restore keys and deleted versions into the bucket `entry`, and return the outcomes.
 
         The result includes what an earlier attempt did. Raises RewindSuperseded, TooMuchContention,
         GarbageBacklogged, OutcomeUnknown and the errors of `RestorePlanner`.
@@ -83,7 +83,7 @@ class Restorer:
             if attempts.number:
                 entry = await self._reread_destination()
             found = await self._planner.read(entry, items)
-            batch, included, waiting = self._plan(entry, found, done)
+            batch, included, waiting = self._plan_transaction(entry, found, done)
             if not included or await self._commit(entry, batch, [each for each, _ in included]):
                 done += (each.describe(action) for each, action in included)
                 items = waiting
@@ -92,14 +92,14 @@ class Restorer:
                 items = [*(each.item for each, _ in included), *waiting]
         return done
 
-    def _plan(
-        self, entry: BucketEntry, found: Sequence[ItemState], done: list[Restore]
-    ) -> tuple[RestoreBatch, list[tuple[ItemState, RestoreAction]], list[RestoreItem]]:
-        """Return a transaction, its items and those that did not fit. Add the others to `done`."""
+    def _plan_transaction(
+        self, entry: BucketEntry, found: Sequence[RestoreState], done: list[Restore]
+    ) -> tuple[RestoreBatch, list[tuple[RestoreState, RestoreAction]], list[RestoreItem]]:
+        """Return (transaction, its items, deferred items). Add skipped items to `done`."""
         running = key_unchanged_condition(self._running.key, self._running.mod_revision)
         batch = RestoreBatch((entry.unchanged_condition_for(_REWIND_EVENT_CAUSE), running))
         builder = RestoreBuilder(entry, self._clock, self._randomness, self._has_reduced_width)
-        included: list[tuple[ItemState, RestoreAction]] = []
+        included: list[tuple[RestoreState, RestoreAction]] = []
         waiting: list[RestoreItem] = []
         for each in found:
             action, growth = self._planner.decide(entry, each, self._pass, batch.growth)
@@ -119,7 +119,7 @@ class Restorer:
         return batch, included, waiting
 
     def _build_writes(
-        self, builder: RestoreBuilder, found: ItemState, action: RestoreAction
+        self, builder: RestoreBuilder, found: RestoreState, action: RestoreAction
     ) -> RestoreWrites:
         context, commit_id = found.context, self._commit_id(found.item, action)
         if found.deleted is not None:
@@ -133,14 +133,14 @@ class Restorer:
         return writes._replace(compares=(*writes.compares, unwritten))
 
     def _commit_id(self, item: RestoreItem, action: RestoreAction) -> bytes:
-        """Return the same id in every attempt, so that the rewind recognizes its own records."""
+        """Return a deterministic commit id, so that a retried rewind recognizes its own writes."""
         subject = item.deleted_version or item.key
         return xxhash.xxh3_64_digest(
             action.encode() + subject, self._rewind.created_us + self._pass
         )
 
-    def _result_of_earlier_attempt(self, found: ItemState) -> Restore | None:
-        """Return what an earlier attempt in this pass did to an item that needs no change now."""
+    def _result_of_earlier_attempt(self, found: RestoreState) -> Restore | None:
+        """Return how an earlier attempt of this rewind already restored an item, or else None."""
         item, present = found.item, found.context.state.present
         if found.deleted is None and present is None:
             was_deleted = found.is_rewound and self._pass is not RewindPass.REMAINING
@@ -152,7 +152,7 @@ class Restorer:
         return None
 
     async def _commit(
-        self, entry: BucketEntry, batch: RestoreBatch, found: Sequence[ItemState]
+        self, entry: BucketEntry, batch: RestoreBatch, found: Sequence[RestoreState]
     ) -> bool:
         before = [each.context.state.present for each in found]
         try:

@@ -25,13 +25,13 @@ class RestoreAction(StrEnum):
     VERSION = "version"
     """Put back a permanently deleted version or marker, without changing the current object."""
     KEEP = "keep"
-    """Skip a key that was written after the rewind began, or that the other bucket already has."""
+    """Skip a key that was written after the rewind began, or exists in the bucket copied into."""
     OVER_QUOTA = "over_quota"
     DAMAGED = "damaged"
     CONFLICT = "conflict"
-    """Skip a deleted version, because other versions have its original and fallback sort orders."""
+    """Skip a deleted version, because its possible positions in the version list are all taken."""
     UNATTRIBUTED = "unattributed"
-    """Skip an item in a rewind by requester, because it is unknown who changed it."""
+    """Skip an item whose author is unknown, when only certain requesters' changes are undone."""
 
 
 WRITING_ACTIONS: Final = (
@@ -44,43 +44,43 @@ WRITING_ACTIONS: Final = (
 
 
 class DeletedVersion(NamedTuple):
-    """A permanently deleted version, and what is stored at each order at which it may come back."""
+    """A permanently deleted version. `places` maps possible sort positions to their occupants."""
 
     entry: ObjectEntry
     places: Mapping[int, ObjectEntry | None]
 
     @property
     def unused_version_order(self) -> int:
-        """The first order that no version has, or -1 if there is none."""
+        """The first free sort position at which the version can be restored, or -1 if none is."""
         return next((order for order, found in self.places.items() if found is None), -1)
 
     @property
     def is_restored(self) -> bool:
-        """Whether the version exists again. Another one may have its id, with other content."""
+        """Whether the deleted version exists again, judged by both its id and its content."""
         deleted = self.entry.record
         return any(
-            found.record.version_id in (deleted.version_id, self.substitute_id(order))
+            found.record.version_id in (deleted.version_id, self.fallback_version_id(order))
             and _content_fields(found.record) == _content_fields(deleted)
             for order, found in self.places.items()
             if found is not None
         )
 
-    def substitute_id(self, order: int) -> bytes:
+    def fallback_version_id(self, order: int) -> bytes:
         """Return a deterministic replacement id, for use if the version's original id is taken."""
         deleted = self.entry.record
         digest = sha256(deleted.version_id + deleted.group).digest()
         return make_version_id(order, digest[:RANDOM_SIZE_BYTES])
 
 
-class KeyContext(NamedTuple):
+class KeyRewindState(NamedTuple):
     """The past and the present state of one key.
 
-    `past` is its object or delete marker at the rewind's instant, as it should be restored. `state`
-    is the key in the destination now. `has_null_version` is true if any of its versions is the null
+    `past` is its object or delete marker at the target time, as it should be restored. `state` is
+    the key in the destination now. `has_null_version` is true if any of its versions is the null
     version, and `was_written` if its current version has changed since the rewind began.
 
     Permanent deletes are not replicated. In a replicated bucket, `replica_order` is the highest
-    order among the versions deleted since the instant. A replica shows that version until it gets a
+    order among the versions deleted since that time. A replica shows that version until it gets a
     newer one.
     """
 
@@ -102,16 +102,16 @@ class KeyContext(NamedTuple):
             self.past is not None
             and self.past.record.order > self.state.order
             and self.past.record.order >= self.replica_order
-            and self.is_id_free(self.past.record)
+            and self.is_version_id_free(self.past.record)
         )
 
-    def is_id_free(self, deleted: ObjectRecord) -> bool:
+    def is_version_id_free(self, deleted: ObjectRecord) -> bool:
         """Return whether a deleted version can have its id back. A key has only one null version."""
         return bool(deleted.version_id) or not self.has_null_version
 
 
-def decide_in_place_restore(context: KeyContext) -> RestoreAction:
-    """Decide how to give a key its past state in its own bucket."""
+def decide_in_place_restore(context: KeyRewindState) -> RestoreAction:
+    """Choose the action that restores a key to its past state within its own bucket."""
     action = _compare_with_past(context)
     if context.is_unattributed and action is not RestoreAction.DAMAGED:
         return RestoreAction.UNATTRIBUTED
@@ -120,7 +120,7 @@ def decide_in_place_restore(context: KeyContext) -> RestoreAction:
     )
 
 
-def _compare_with_past(context: KeyContext) -> RestoreAction:
+def _compare_with_past(context: KeyRewindState) -> RestoreAction:
     wanted, current = context.past_object, context.state.object
     if context.past is not None and isinstance(context.past.record, UnreadableRecord):
         is_unchanged = context.past == context.state.present
@@ -144,8 +144,8 @@ def _compare_with_past(context: KeyContext) -> RestoreAction:
     return RestoreAction.REPLACE
 
 
-def decide_copy(context: KeyContext) -> RestoreAction:
-    """Decide whether to copy a past object into another bucket, where nothing is replaced."""
+def decide_copy(context: KeyRewindState) -> RestoreAction:
+    """Decide whether to copy a past object into another bucket. Existing keys are kept."""
     wanted, current = context.past_object, context.state.object
     if wanted is None:
         return RestoreAction.NONE
@@ -157,10 +157,12 @@ def decide_copy(context: KeyContext) -> RestoreAction:
     return RestoreAction.NONE if is_copy else RestoreAction.KEEP
 
 
-def decide_deleted_version_restore(context: KeyContext, version: DeletedVersion) -> RestoreAction:
-    """Decide whether to put back a version that was deleted after the instant.
+def decide_deleted_version_restore(
+    context: KeyRewindState, version: DeletedVersion
+) -> RestoreAction:
+    """Decide whether to put back a version that was deleted after the rewind's target time.
 
-    A version existed at the instant if it is not newer than the one that was current then.
+    A version existed at that time if it is not newer than the one that was current then.
     """
     deleted = version.entry.record
     if isinstance(deleted, UnreadableRecord):
@@ -169,7 +171,7 @@ def decide_deleted_version_restore(context: KeyContext, version: DeletedVersion)
         return RestoreAction.NONE
     if context.is_unattributed:
         return RestoreAction.UNATTRIBUTED
-    keeps_id = context.is_id_free(deleted) and version.unused_version_order == deleted.order
+    keeps_id = context.is_version_id_free(deleted) and version.unused_version_order == deleted.order
     if deleted.order == context.past.record.order and (
         context.can_be_current_again or not keeps_id
     ):
@@ -179,7 +181,7 @@ def decide_deleted_version_restore(context: KeyContext, version: DeletedVersion)
 
 def usage_growth(
     action: RestoreAction,
-    context: KeyContext,
+    context: KeyRewindState,
     version: DeletedVersion | None,
     *,
     is_versioned: bool,
@@ -198,7 +200,7 @@ def _usage_of(version: ObjectEntry | None) -> UsageAmount:
 
 
 def is_same_write(one: ObjectRecord, other: ObjectRecord) -> bool:
-    """Return whether two records stem from one write. Re-encoding changes their blobs."""
+    """Return whether two object records come from the same write, even if one was re-encoded."""
     return (one.version_id, one.order, one.modified_ms, _content_fields(one)) == (
         other.version_id,
         other.order,

@@ -1,4 +1,4 @@
-"""Compares a bucket's settings with those at a rewind's instant."""
+"""Compares a bucket's current settings with those at the time to which it is rewound."""
 
 from collections.abc import Collection
 from typing import Final, NamedTuple
@@ -10,7 +10,7 @@ from gateway.metadata import keys
 from gateway.metadata.history_format import history_keys
 from gateway.metadata.history_format.history_records import PastSettings
 from gateway.metadata.history_format.instants import Instant
-from gateway.metadata.history_format.rewind_records import SettingsOutcome
+from gateway.metadata.history_format.rewind_records import RewindSettingsResult
 from gateway.metadata.history_format.setting_changes import (
     RECORD_FIELDS_BY_SETTING,
     differing_settings,
@@ -24,13 +24,13 @@ _RECORDS_PER_READ: Final = 100
 
 
 class SettingsPlan(NamedTuple):
-    """The settings that a rewind leaves.
+    """The settings that a bucket will have after a rewind.
 
-    `by` has the rewind's requesters, including the lifecycle rules if they changed those.
+    `by` lists whose changes are undone. It includes lifecycle if they edited the lifecycle rules.
     """
 
     record: BucketRecord
-    outcome: SettingsOutcome
+    outcome: RewindSettingsResult
     by: tuple[str, ...]
 
 
@@ -42,18 +42,20 @@ async def plan_settings(
     *,
     restore: bool,
 ) -> SettingsPlan:
-    """Plan undoing the changes after `instant`: those of the requesters `by`, or else all."""
+    """Plan undoing bucket setting changes after `instant`, limited to requesters `by` if set."""
     try:
-        replay = await _replay(metastore, current, instant, by)
+        replay = await _replay_changes(metastore, current, instant, by)
     except RecordError:
         if restore:
             raise
         return SettingsPlan(
-            current, SettingsOutcome(uncertain=tuple(RECORD_FIELDS_BY_SETTING)), tuple(sorted(by))
+            current,
+            RewindSettingsResult(uncertain=tuple(RECORD_FIELDS_BY_SETTING)),
+            tuple(sorted(by)),
         )
     record = closest_valid_settings(current, replay.state) if restore else current
     different = differing_settings(record, replay.state)
-    outcome = SettingsOutcome(
+    outcome = RewindSettingsResult(
         restored=tuple(
             name for name in differing_settings(current, record) if name not in different
         ),
@@ -78,7 +80,7 @@ def _decode_past_settings(value: bytes, current: BucketRecord) -> PastSettings:
     return past
 
 
-async def _replay(
+async def _replay_changes(
     metastore: Metastore, current: BucketRecord, instant: Instant, by: Collection[str]
 ) -> SettingsReplay:
     end = prefix_end(keys.PAST_SETTINGS + current.bucket_id)

@@ -22,7 +22,7 @@ from gateway.metadata.objects import versions
 from gateway.metadata.objects.event_queue import DELETE_EVENT, MARKER_CREATED_EVENT, queue_event
 from gateway.metadata.objects.versions import KeyState
 from gateway.metadata.records import ObjectRecord, encode
-from gateway.metadata.rewind.rules import DeletedVersion, KeyContext, RestoreAction
+from gateway.metadata.rewind.rules import DeletedVersion, KeyRewindState, RestoreAction
 from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.space_reserve import USE_RESERVE
 from placement.metastore.interface import (
@@ -37,7 +37,7 @@ from placement.metastore.interface import (
 from placement.runtime.clock import Clock, Randomness
 
 _COMPARES_MAX: Final = 120
-"""The limit on a transaction's conditions, including the one per key that recording it adds."""
+"""The limit on a transaction's conditions, including one per key that bucket history adds."""
 _TXN_SIZE_BYTES_MAX: Final = 300_000
 _CREATED_EVENT_CAUSE: Final = EventCause("ObjectCreated:Copy", SERVICE_PRINCIPAL, SERVICE_PRINCIPAL)
 _REMOVED_EVENT_CAUSE: Final = EventCause("ObjectRemoved", SERVICE_PRINCIPAL, SERVICE_PRINCIPAL)
@@ -61,9 +61,9 @@ def without_blocked_acl(entry: BucketEntry, past: ObjectEntry) -> ObjectEntry:
 
 
 class RestoreBuilder:
-    """Builds writes to the bucket `entry`.
+    """Builds the metadata writes that restore past objects into the bucket `entry`.
 
-    `has_reduced_width` tells whether a record needs re-encoding. History keeps no marker for that.
+    `has_reduced_width` tells whether a record needs re-encoding. History does not store that.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class RestoreBuilder:
         self._has_reduced_width = has_reduced_width
 
     def restore(
-        self, action: RestoreAction, context: KeyContext, commit_id: bytes
+        self, action: RestoreAction, context: KeyRewindState, commit_id: bytes
     ) -> RestoreWrites:
         """Return the writes that give a key its past state in its own bucket."""
         past, state = context.past, context.state
@@ -91,16 +91,18 @@ class RestoreBuilder:
         if past is not None and context.can_be_current_again:
             return self._make_current(state, past, _with_commit_id(past, commit_id))
         if action is RestoreAction.DELETE:
-            return self._add_marker(context, commit_id) if is_versioned else self._delete(state)
+            return (
+                self._add_delete_marker(context, commit_id) if is_versioned else self._delete(state)
+            )
         assert past is not None
         if action is RestoreAction.UPDATE:
-            return self._update(state, past.record, commit_id)
+            return self._restore_tags_and_acl(state, past.record, commit_id)
         record = _with_commit_id(past, commit_id)
         return self._make_current(
             state, past, self._as_new_version(record, context) if is_versioned else record
         )
 
-    def copy(self, context: KeyContext, commit_id: bytes) -> RestoreWrites:
+    def copy(self, context: KeyRewindState, commit_id: bytes) -> RestoreWrites:
         """Return the writes that copy a past object from another bucket, as a private object."""
         assert context.past is not None
         record = msgspec.structs.replace(
@@ -113,16 +115,16 @@ class RestoreBuilder:
         return self._make_current(context.state, context.past, record)
 
     def restore_deleted_version(
-        self, context: KeyContext, version: DeletedVersion, commit_id: bytes
+        self, context: KeyRewindState, version: DeletedVersion, commit_id: bytes
     ) -> RestoreWrites:
-        """Return the writes that put back a deleted version below the current version.
+        """Return the writes that put back a deleted version as a noncurrent version.
 
         The version gets a new id if its original id is taken.
         """
         state, deleted, order = context.state, version.entry, version.unused_version_order
         record = _with_commit_id(deleted, commit_id)
-        if order != record.order or not context.is_id_free(record):
-            version_id = version.substitute_id(order)
+        if order != record.order or not context.is_version_id_free(record):
+            version_id = version.fallback_version_id(order)
             record = msgspec.structs.replace(
                 record, version_id=version_id, order=order, imported=None
             )
@@ -131,7 +133,7 @@ class RestoreBuilder:
         if self._has_reduced_width(record):
             writes.put(keys.reencode_marker_key(target), b"")
         return RestoreWrites(
-            (*self._key_unchanged_conditions(state), absent(target), _unchanged_source(deleted)),
+            (*self._key_unchanged_conditions(state), absent(target), _source_condition(deleted)),
             writes.operations(queued),
         )
 
@@ -148,7 +150,7 @@ class RestoreBuilder:
         assert ended is None or not self._entry.record.versioning
         compares = self._key_unchanged_conditions(state)
         return RestoreWrites(
-            compares if source is None else (*compares, _unchanged_source(source)),
+            compares if source is None else (*compares, _source_condition(source)),
             writes.operations(queued),
         )
 
@@ -184,7 +186,7 @@ class RestoreBuilder:
         )
         return RestoreWrites(self._key_unchanged_conditions(state), writes.operations(events))
 
-    def _add_marker(self, context: KeyContext, commit_id: bytes) -> RestoreWrites:
+    def _add_delete_marker(self, context: KeyRewindState, commit_id: bytes) -> RestoreWrites:
         marker = ObjectRecord(
             owner=self._entry.record.owner,
             group=b"",
@@ -196,7 +198,9 @@ class RestoreBuilder:
         )
         return self._make_current(context.state, None, self._with_new_version_id(marker, context))
 
-    def _update(self, state: KeyState, past: ObjectRecord, commit_id: bytes) -> RestoreWrites:
+    def _restore_tags_and_acl(
+        self, state: KeyState, past: ObjectRecord, commit_id: bytes
+    ) -> RestoreWrites:
         assert state.present is not None
         key, current = state.object_key, state.present.record
         record = msgspec.structs.replace(
@@ -210,7 +214,7 @@ class RestoreBuilder:
         )
 
     def _as_new_object(self, record: ObjectRecord) -> ObjectRecord:
-        """Return a record with the bucket's default lock in place of its own, as in a copy."""
+        """Return the record with its Object Lock settings replaced by the bucket's default."""
         return msgspec.structs.replace(
             record,
             retention=self._retention,
@@ -219,7 +223,7 @@ class RestoreBuilder:
             imported=None,
         )
 
-    def _as_new_version(self, record: ObjectRecord, context: KeyContext) -> ObjectRecord:
+    def _as_new_version(self, record: ObjectRecord, context: KeyRewindState) -> ObjectRecord:
         """Return a record as the newest version.
 
         Lifecycle rules count a version's age from the time of its successor, so that time is now.
@@ -227,8 +231,8 @@ class RestoreBuilder:
         record = msgspec.structs.replace(self._as_new_object(record), modified_ms=self._now_ms)
         return self._with_new_version_id(record, context)
 
-    def _with_new_version_id(self, record: ObjectRecord, context: KeyContext) -> ObjectRecord:
-        """Assign an id even if versioning is suspended, because a null version would replace one."""
+    def _with_new_version_id(self, record: ObjectRecord, context: KeyRewindState) -> ObjectRecord:
+        """Assign a version id even if versioning is suspended, so no null version is replaced."""
         random = self._randomness.token(RANDOM_SIZE_BYTES)
         above = max(context.state.order, context.replica_order)
         stamp = new_version_stamp(ENABLED, above=above, now_ns=self._now_ns, random=random)
@@ -239,13 +243,13 @@ class RestoreBuilder:
 
 
 def _with_commit_id(source: ObjectEntry, commit_id: bytes) -> ObjectRecord:
-    """Return the source's record as that of a new commit which shares its blobs."""
+    """Return a copy of the source's object record that has a new commit id and shares its blobs."""
     record = source.record
     owner = b"" if record.delete_marker else record.group_owner or source.record_key
     return msgspec.structs.replace(record, commit_id=commit_id, group_owner=owner, changed_by="")
 
 
-def _unchanged_source(source: ObjectEntry) -> Compare:
+def _source_condition(source: ObjectEntry) -> Compare:
     return key_unchanged_condition(source.record_key, source.mod_revision)
 
 
@@ -286,6 +290,6 @@ class RestoreBatch:
         return True
 
     def txn(self) -> Txn:
-        return blob_groups.build_wide_txn(
+        return blob_groups.build_nested_txn(
             tuple(self._compares), [*self._operations.values(), USE_RESERVE]
         )

@@ -1,4 +1,4 @@
-"""Small families of records named by the operator, such as destinations and remotes."""
+"""Stores small collections of settings by name, such as event destinations and remote stores."""
 
 import logging
 from typing import Generic, TypeVar
@@ -21,7 +21,7 @@ log = logging.getLogger("ostraka.metadata")
 
 
 class NamedRecord(Record, frozen=True, kw_only=True):
-    """A record whose key is its family's prefix followed by its name."""
+    """A metadata record that is stored under its type's key prefix followed by its name."""
 
     name: str
 
@@ -70,7 +70,7 @@ class NamedRecords(Generic[R]):
         return applied.succeeded or (not applied.certain and await self.read(record.name) == record)
 
     async def _delete(self, name: str, *more: Operation) -> bool:
-        """Delete a record and apply `more` atomically. Return False if it does not exist."""
+        """Delete a record in one transaction with the writes `more`. Return False if absent."""
         key = self._key(name)
         applied = await self._transactions.run(Txn((exists(key),), (DeleteRange(key), *more)))
         return applied.succeeded or not applied.certain

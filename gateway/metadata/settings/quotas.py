@@ -40,7 +40,7 @@ Older writes are merged, which only makes them count against the quota for longe
 
 
 class _BucketUsage(msgspec.Struct):
-    """A bucket's published usage, and this process's writes that it does not include yet."""
+    """A bucket's usage as the keeper last counted it, and this process's writes since then."""
 
     owner: str
     published: UsageAmount = ZERO_USAGE
@@ -120,7 +120,7 @@ class Quotas:
         usage.published, usage.revision = record.amount, record.revision
 
     def _drop_bucket_usage(self, bucket_id: bytes) -> None:
-        """Drop a bucket's usage. Writes in flight still count until they finish."""
+        """Stop tracking a bucket's usage. Writes in flight still count toward quotas."""
         usage = self._bucket_usages.pop(bucket_id, None)
         if usage is None:
             return
@@ -144,7 +144,7 @@ class Quotas:
     # Checks
 
     def used_by_account(self, account_id: str) -> UsageAmount:
-        """Return the published usage of an account's buckets plus this process's later writes."""
+        """Return an account's usage as the keeper last counted it, plus our own later writes."""
         return self._used_by_account.get(account_id, ZERO_USAGE)
 
     def applies_to(self, entry: BucketEntry) -> bool:

@@ -1,1 +1,1 @@
-"""Building blocks of metadata transactions: retries, locks, write windows and blob groups."""
+"""Building blocks of metadata transactions: retries, locks, deadlines and blob references."""

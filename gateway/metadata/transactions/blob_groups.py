@@ -64,8 +64,8 @@ def blobs_of(record: ObjectRecord) -> tuple[BlobRef, ...]:
     return tuple(part.data for part in record.parts)
 
 
-def garbage_write(record_key: bytes, record: ObjectRecord, now_ms: int) -> Put:
-    """Return the write that queues a deleted or replaced record's blob group as garbage."""
+def queue_garbage_put(record_key: bytes, record: ObjectRecord, now_ms: int) -> Put:
+    """Return the write that queues a deleted or replaced object's blobs for garbage collection."""
     entry = GarbageRecord(
         commit_id=record.commit_id,
         queued_ms=now_ms,
@@ -80,8 +80,8 @@ def garbage_write(record_key: bytes, record: ObjectRecord, now_ms: int) -> Put:
 def release_blob_group_writes(
     record_key: bytes, record: ObjectRecord, now_ms: int
 ) -> tuple[Operation, ...]:
-    """Return the writes that queue a record's blob group as garbage and drop its reference."""
-    garbage = garbage_write(record_key, record, now_ms)
+    """Return the writes that drop an object's reference to its blobs and queue them as garbage."""
+    garbage = queue_garbage_put(record_key, record, now_ms)
     if record.group_owner:
         return (garbage, DeleteRange(keys.group_reference_key(record.group, record_key)))
     return (garbage,)
@@ -118,7 +118,7 @@ def group_owner_of_copy(
     return source.group_owner or source_key
 
 
-def build_wide_txn(compares: tuple[Compare, ...], operations: Sequence[Operation]) -> Txn:
+def build_nested_txn(compares: tuple[Compare, ...], operations: Sequence[Operation]) -> Txn:
     """Build a transaction that may have more operations than etcd allows on one level.
 
     All conditions go into the outer transaction. The writes go into nested transactions that are as
@@ -141,7 +141,7 @@ DELETES_PER_TXN_MAX = 100
 conditions leave 27 writes per nested transaction, which is enough for four writes per object.
 """
 RECORDED_KEYS_PER_TXN_MAX = 50
-"""Maximum number of objects in one delete in a bucket with history, which adds a condition for each."""
+"""Maximum objects per delete transaction if history is on, which adds a condition per object."""
 _OUTER_WIDTH_MIN = 16
 
 
@@ -227,7 +227,7 @@ def _owner_uses_group(owner: KeyValue, group: bytes) -> bool:
 
 
 def group_unclaimed_compare(group: bytes) -> Compare:
-    """Return the transaction condition that a new blob group has no garbage entry."""
+    """Return the transaction condition that these new blobs have not been queued for deletion."""
     return absent(keys.garbage(group))
 
 
@@ -245,7 +245,7 @@ async def build_replay_guard_compares(
     )
     return (
         key_unchanged_condition(garbage, queued.kvs[0].mod_revision if queued.kvs else 0),
-        window_compare([keys.window_number(kv.key) for kv in opened.kvs]),
+        window_compare([keys.write_window_number(kv.key) for kv in opened.kvs]),
     )
 
 

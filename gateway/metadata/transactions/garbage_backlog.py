@@ -55,13 +55,13 @@ class GarbageBacklog:
         return self._published.entries + self._own + self._in_flight
 
     def publish(self, count: GarbageCountRecord) -> None:
-        """Adopt the keeper's new garbage count, and drop the local entries that it includes."""
+        """Adopt the keeper's new garbage count, and stop counting local entries it covers."""
         self._published = count
         while self._unpublished and self._unpublished[0][0] <= count.revision:
             self._own -= self._unpublished.popleft()[1]
 
     def copy_from_published_count(self) -> "GarbageBacklog":
-        """Return a separate backlog that starts from the keeper's last count."""
+        """Return a separate backlog estimate that starts from the keeper's last garbage count."""
         backlog = GarbageBacklog(self._clock)
         backlog.publish(self._published)
         return backlog
@@ -93,7 +93,7 @@ class GarbageBacklog:
             raise
 
     def end(self, entries: int, revision: int) -> None:
-        """Record that a commit finished at `revision`, which is 0 if it failed or may have."""
+        """Record that a commit admitted by `begin` ended. `revision` is 0 unless it succeeded."""
         self._in_flight -= entries
         if revision <= self._published.revision:
             return

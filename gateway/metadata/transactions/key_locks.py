@@ -1,4 +1,4 @@
-"""Per-key locks that make one process's writes retry one at a time after a lost race.
+"""Per-key locks that make one process's conflicting writes to a key retry one at a time.
 
 Of the concurrent writes to a key, only one succeeds and the others must retry. Without a lock the
 others would back off for ever longer while newer writes overtake them. Writes from other processes
@@ -28,7 +28,7 @@ class KeyLocks:
 
 
 class KeyLock(msgspec.Struct):
-    """One write's handle on a key's lock. It is acquired after a lost race and released on exit."""
+    """One write's handle on a key's lock, acquired after a write conflict and released on exit."""
 
     _locks: WeakValueDictionary[bytes, asyncio.Lock]
     _key: bytes

@@ -8,7 +8,7 @@ from typing import Any, Protocol, Self
 import msgspec
 
 from gateway.metadata import keys
-from gateway.metadata.entries import ObjectEntry, RecordedBucketCondition
+from gateway.metadata.entries import HistoryBucketCondition, ObjectEntry
 from gateway.metadata.errors import (
     BlobGroupReclaimed,
     CommitPreconditionFailed,
@@ -54,12 +54,12 @@ class TxnOutcome(msgspec.Struct, frozen=True, gc=False):
 
 
 class ChangeRecorder(Protocol):
-    """Adds the records of bucket history to transactions (`gateway.metadata.bucket_history`)."""
+    """Extends transactions so that they also log their changes in the bucket's history."""
 
     async def run(
         self,
         txn: Txn,
-        bucket: RecordedBucketCondition,
+        bucket: HistoryBucketCondition,
         known: Iterable[ObjectEntry | None],
         send: Callable[[Txn], Awaitable[TxnOutcome]],
     ) -> TxnOutcome: ...
@@ -139,10 +139,10 @@ class Transactions:
         stored, and GarbageBacklogged if the transaction queues garbage while the backlog is full;
         in both cases nothing was applied.
         """
-        if RecordedBucketCondition not in map(type, txn.compares):
+        if HistoryBucketCondition not in map(type, txn.compares):
             return self._send(carrier, txn)
         assert self._recorder is not None
-        (bucket,) = [each for each in txn.compares if type(each) is RecordedBucketCondition]
+        (bucket,) = [each for each in txn.compares if type(each) is HistoryBucketCondition]
         return self._recorder.run(txn, bucket, before, partial(self._send, carrier))
 
     def _send(self, carrier: ShardCarrier | None, txn: Txn) -> Coroutine[Any, Any, TxnOutcome]:
@@ -199,7 +199,7 @@ class Transactions:
         ) from unknown
 
     async def _write_required_damage_marks(self, txn: Txn) -> None:
-        """Write the damage marks that a transaction requires, before it is sent again.
+        """Write the repair requests (damage marks) that a transaction requires, before a retry.
 
         The keeper may have removed a mark that the gateway remembers. The retry would then fail
         without proving that the lost attempt cannot succeed, and the client would get an error.
@@ -214,7 +214,7 @@ class Transactions:
         """Return a retry iterator with backoff, which raises `error` after `limit` attempts."""
         return Attempts(error, limit, self.back_off)
 
-    def object_attempts(self, operation: str, *, conditional: bool = False) -> Attempts:
+    def commit_attempts(self, operation: str, *, conditional: bool = False) -> Attempts:
         """Return a retry iterator for object or part commits. `operation` names it in the error."""
         kind = ConditionalConflict if conditional else TooMuchContention
         name = f"conditional {operation}" if conditional else operation

@@ -6,4 +6,4 @@ from gateway.metadata import keys
 from placement.metastore.interface import DeleteRange
 
 USE_RESERVE: Final = DeleteRange(keys.PARTS)
-"""A no-op delete that lets its transaction use reserved space: half in etcd, all under `serve`."""
+"""A no-op delete that lets a transaction use a full store's reserved space (half in etcd)."""

@@ -1,4 +1,4 @@
-"""The result of storing a blob, as the transaction that commits its record needs it."""
+"""Describes a stored blob, and the conditions and writes needed to commit it to the metadata."""
 
 from typing import Protocol
 
@@ -43,8 +43,7 @@ class StoredBlob(msgspec.Struct, frozen=True, gc=False):
     compares: tuple[Compare, ...]
     puts: tuple[Put, ...]
     reduced_width: bool
-    """Whether the blob was written at reduced width. If so, queue its record for re-encoding."""
+    """Whether too few drives forced a narrower erasure scheme. If so, queue it for re-encoding."""
     carrier: ShardCarrier | None = None
-    """If set, the shards are not stored yet, and this object must send them with the
-    transaction.
+    """Sends the shards together with the commit transaction. None if they are already stored.
     """

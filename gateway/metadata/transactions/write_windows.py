@@ -1,4 +1,4 @@
-"""Write windows limit how late the first commit of a blob group may arrive.
+"""Write windows are deadlines for committing a newly stored blob to the metadata.
 
 Before the sweep deletes a blob that no record refers to, it writes a garbage entry that makes a
 late commit of that blob fail. Such entries cannot be kept forever, so late commits need a second
@@ -20,9 +20,9 @@ from placement.metastore.interface import Compare, absent, exists
 
 
 def window_compare(open_windows: Collection[int]) -> Compare:
-    """Return the transaction condition that the newest write window is still open.
+    """Return a transaction condition that acts as the deadline for committing a new blob.
 
-    A write takes this condition when it starts storing shards, which limits how late it can commit.
+    Call this before storing shards. It holds until the current period (write window) is closed.
     """
     if not open_windows:
         return _INITIAL_WINDOW
@@ -30,14 +30,14 @@ def window_compare(open_windows: Collection[int]) -> Compare:
 
 
 def is_open(window: Compare, open_windows: Collection[int]) -> bool:
-    """Return whether the write window that a transaction condition requires is still open."""
+    """Return whether the commit deadline that the condition `window` enforces has not passed."""
     if not open_windows:
         return window == _INITIAL_WINDOW
     return window in {exists(keys.write_window_key(number)) for number in open_windows}
 
 
 def find_window_compare(compares: Iterable[Compare]) -> Compare | None:
-    """Return the condition on a write window among a transaction's conditions, or None."""
+    """Return the transaction condition that enforces a new blob's commit deadline, or None."""
     return next(filter(is_window_compare, compares), None)
 
 

@@ -13,7 +13,7 @@ from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import element, xml_response
 
 
-async def _put(context: Context, request: S3Request) -> None:
+async def _put_acceleration(context: Context, request: S3Request) -> None:
     enables = enables_acceleration(request.document)
 
     def change(record: BucketRecord) -> BucketRecord:
@@ -27,13 +27,17 @@ async def _put(context: Context, request: S3Request) -> None:
     await update_bucket_record(context, request, change)
 
 
-def _render(entry: BucketEntry) -> S3Response:
+def _render_status(entry: BucketEntry) -> S3Response:
     status = [element("Status", SUSPENDED)] if entry.record.acceleration_suspended else []
     return xml_response("AccelerateConfiguration", status)
 
 
 _ACCELERATION = BucketSetting("accelerate")
 OPERATIONS: tuple[Operation, ...] = (
-    _ACCELERATION.put("PutBucketAccelerateConfiguration", "s3:PutAccelerateConfiguration", _put),
-    _ACCELERATION.get("GetBucketAccelerateConfiguration", "s3:GetAccelerateConfiguration", _render),
+    _ACCELERATION.put(
+        "PutBucketAccelerateConfiguration", "s3:PutAccelerateConfiguration", _put_acceleration
+    ),
+    _ACCELERATION.get(
+        "GetBucketAccelerateConfiguration", "s3:GetAccelerateConfiguration", _render_status
+    ),
 )

@@ -18,7 +18,7 @@ from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import xml_response
 
 
-async def _put(context: Context, request: S3Request) -> None:
+async def _put_logging(context: Context, request: S3Request) -> None:
     fields = parse_logging(request.document)  # None disables logging
     destination = None if fields is None else LoggingTarget(**fields)
     entry = await find_bucket(context, request)
@@ -53,7 +53,7 @@ async def _read_target_bucket(context: Context, owner: str, bucket: str) -> Buck
     return entry
 
 
-def _render(entry: BucketEntry) -> S3Response:
+def _render_logging(entry: BucketEntry) -> S3Response:
     destination = entry.record.logging
     elements = [] if destination is None else logging_elements(msgspec.structs.asdict(destination))
     return xml_response("BucketLoggingStatus", elements)
@@ -61,6 +61,6 @@ def _render(entry: BucketEntry) -> S3Response:
 
 _LOGGING = BucketSetting("logging")
 OPERATIONS: tuple[Operation, ...] = (
-    _LOGGING.put("PutBucketLogging", "s3:PutBucketLogging", _put),
-    _LOGGING.get("GetBucketLogging", "s3:GetBucketLogging", _render),
+    _LOGGING.put("PutBucketLogging", "s3:PutBucketLogging", _put_logging),
+    _LOGGING.get("GetBucketLogging", "s3:GetBucketLogging", _render_logging),
 )

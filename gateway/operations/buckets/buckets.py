@@ -236,7 +236,7 @@ async def head_bucket(
     # With `prefix` in the query, a policy that allows listing one folder could match the request.
     wants_usage = USAGE_HEADER in request.headers and not request.query
     if wants_usage and entry.name == request.bucket:  # not a history bucket
-        history = entry.recorded_history
+        history = entry.history_settings
         headers.append((HISTORY_HEADER, str(history.keep_seconds if history else 0)))
         if (usage := context.metadata.quotas.usage.get(entry.bucket_id)) is not None:
             headers.append((OBJECTS_HEADER, str(usage.objects)))

@@ -35,12 +35,12 @@ _REQUESTED_METHOD: Final = "access-control-request-method"
 _REQUESTED_HEADERS: Final = "access-control-request-headers"
 
 
-async def _put(context: Context, request: S3Request) -> None:
+async def _put_cors(context: Context, request: S3Request) -> None:
     rules = tuple(CorsRule(**rule._asdict()) for rule in parse_cors(required_document(request)))
     await set_bucket_fields(context, request, cors=pack_cors(rules) if rules else b"")
 
 
-def _render(entry: BucketEntry) -> S3Response:
+def _render_cors(entry: BucketEntry) -> S3Response:
     if not (rules := entry.cors):
         raise S3Error(ErrorCode.NO_SUCH_CORS, details={"BucketName": entry.name})
     elements = [rule_element(CorsRuleDocument(**msgspec.structs.asdict(rule))) for rule in rules]
@@ -119,7 +119,7 @@ async def cors_response_headers(
 
 _CORS = BucketSetting("cors", CORS_DOCUMENT_LIMIT_BYTES)
 OPERATIONS: tuple[Operation, ...] = (
-    _CORS.put("PutBucketCors", "s3:PutBucketCORS", _put),
-    _CORS.get("GetBucketCors", "s3:GetBucketCORS", _render),
+    _CORS.put("PutBucketCors", "s3:PutBucketCORS", _put_cors),
+    _CORS.get("GetBucketCors", "s3:GetBucketCORS", _render_cors),
     _CORS.delete("DeleteBucketCors", "s3:PutBucketCORS", cors=b""),
 )

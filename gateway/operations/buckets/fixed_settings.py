@@ -19,18 +19,18 @@ def _render_abac(_: BucketEntry) -> S3Response:
 
 
 async def _put_payer(context: Context, request: S3Request) -> None:
-    await _put(
+    await _reject_feature(
         context, request, "Requester Pays" if enables_requester_pays(request.document) else ""
     )
 
 
 async def _put_abac(context: Context, request: S3Request) -> None:
     feature = "Attribute-based access control" if enables_abac(request.document) else ""
-    await _put(context, request, feature)
+    await _reject_feature(context, request, feature)
 
 
-async def _put(context: Context, request: S3Request, feature: str) -> None:
-    """Raise NotImplemented if the request enables a `feature`."""
+async def _reject_feature(context: Context, request: S3Request, feature: str) -> None:
+    """Check access to the bucket, then raise NotImplemented if `feature` is not empty."""
     await find_bucket(context, request)
     if feature:
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, f"{feature} is not implemented by this server.")

@@ -119,7 +119,7 @@ async def _delete(context: Context, request: S3Request) -> S3Response:
     return S3Response(204)
 
 
-async def _list(context: Context, request: S3Request) -> S3Response:
+async def _list_configurations(context: Context, request: S3Request) -> S3Response:
     token = request.query.get("continuation-token", "")
     after = decode_token(token)
     rules = [rule for rule in await _read_rules(context, request) if rule.id > after]
@@ -159,6 +159,6 @@ OPERATIONS: tuple[Operation, ...] = (
         name="ListBucketInventoryConfigurations",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("inventory",)),
         permission="s3:GetInventoryConfiguration",
-        handle=_list,
+        handle=_list_configurations,
     ),
 )

@@ -38,7 +38,7 @@ from gateway.s3.xml import element
 _OBJECTS_PER_EVENT_LOOP_TURN: Final = 50
 """How many objects are rendered before other requests get a turn."""
 _LISTING_ONLY_PARAMETERS: Final = ("delimiter", "max-keys", "prefix", "versionId")
-"""Parameters that policies can test, and that a read of the object itself would not have."""
+"""Listing parameters that are hidden from policies when the read of each object is authorized."""
 _INVALID_IN_NAME: Final = re.compile(r"[^A-Za-z0-9._-]")
 
 
@@ -94,7 +94,7 @@ class MetadataRenderer:
         return rendered
 
     async def render_version(self, item: VersionItem[ListedVersion]) -> str:
-        """Render the elements of a version like `render`. A delete marker has none."""
+        """Render a version's UserMetadata and UserTags elements. A delete marker has none."""
         if item.value.delete_marker:
             return ""
         version = format_version_id(public_version_id(item.value.version_id, item.value.imported))

@@ -72,7 +72,7 @@ class ListenInput:
         )
 
 
-def _decode(request: S3Request) -> ListenInput:
+def _decode_request(request: S3Request) -> ListenInput:
     parameters = parse_qsl(request.raw_query.decode("latin-1"), keep_blank_values=True)
     events = frozenset(value for name, value in parameters if name == "events")
     for event in events - MINIO_EVENTS:
@@ -234,7 +234,7 @@ def _object_fields(change: ObjectChange) -> dict[str, Any]:
 
 
 async def _listen(context: Context, request: S3Request) -> S3Response:
-    params, entry = _decode(request), None
+    params, entry = _decode_request(request), None
     if params.bucket is not None:
         entry = await context.metadata.bucket(params.bucket, params.principal)
     if context.metadata.object_changes.is_full:

@@ -103,7 +103,9 @@ def parse_listing_options(request: S3Request) -> bool:
     return url_encoded
 
 
-def _decode(request: S3Request, marker_name: str, *, token: str | None = None) -> ListObjectsInput:
+def _decode_request(
+    request: S3Request, marker_name: str, *, token: str | None = None
+) -> ListObjectsInput:
     assert request.bucket is not None
     query = request.query
     url_encoded = parse_listing_options(request)
@@ -277,7 +279,7 @@ def key_element(name: str, text: str, url_encoded: bool) -> str:
     return f"<{name}>{key_escaper(url_encoded)(text)}</{name}>"
 
 
-def page_elements(
+def pagination_elements(
     keys_max: int, delimiter: str, url_encoded: bool, *, is_truncated: bool
 ) -> list[str]:
     """Render the MaxKeys, Delimiter, EncodingType and IsTruncated elements."""
@@ -290,14 +292,16 @@ def page_elements(
     return tail
 
 
-def _encode(params: ListObjectsInput, output: ListObjectsResult, markers: list[str]) -> S3Response:
+def _encode_response(
+    params: ListObjectsInput, output: ListObjectsResult, markers: list[str]
+) -> S3Response:
     """Build a listing's response. `markers` are the elements in which V1 and V2 differ."""
     url_encoded, is_truncated = params.url_encoded, output.listing.next is not None
     children = [
         element("Name", params.bucket),
         key_element("Prefix", params.prefix, url_encoded),
         *markers,
-        *page_elements(
+        *pagination_elements(
             params.query.keys_max, params.delimiter, url_encoded, is_truncated=is_truncated
         ),
         *_contents_elements(output, url_encoded),
@@ -312,19 +316,19 @@ async def list_objects_v1(
     kind = request.query.get("list-type", "")
     if kind not in ("", "1"):
         raise invalid_argument("list-type", kind, "Invalid List Type specified in Request")
-    params = _decode(request, "marker")
+    params = _decode_request(request, "marker")
     output = await read(context, params)
     position = output.listing.next
     markers = [key_element("Marker", params.marker, params.url_encoded)]
     if position is not None and (params.delimiter or not output.listing.keys):
         markers.append(key_element("NextMarker", position.key.decode(), params.url_encoded))
-    return _encode(params, output, markers)
+    return _encode_response(params, output, markers)
 
 
 async def list_objects_v2(
     context: Context, request: S3Request, read: ReadPage = _list
 ) -> S3Response:
-    params = _decode(request, "start-after", token=request.query.get("continuation-token"))
+    params = _decode_request(request, "start-after", token=request.query.get("continuation-token"))
     output = await read(context, params)
     listing, markers = output.listing, []
     if params.token is not None:
@@ -334,7 +338,7 @@ async def list_objects_v2(
     if params.marker:
         markers.append(key_element("StartAfter", params.marker, params.url_encoded))
     markers.append(element("KeyCount", str(len(listing.keys) + len(listing.prefixes))))
-    return _encode(params, output, markers)
+    return _encode_response(params, output, markers)
 
 
 OPERATIONS: tuple[Operation, ...] = (

@@ -41,7 +41,7 @@ from gateway.operations.buckets.listed_metadata import MetadataRenderer, wants_m
 from gateway.operations.buckets.listing import (
     escape_keys,
     key_element,
-    page_elements,
+    pagination_elements,
     parse_listing_options,
     parse_max_keys,
     prefix_elements,
@@ -127,7 +127,9 @@ async def _list_versions(context: Context, request: S3Request) -> S3Response:
         key_element("KeyMarker", key_marker, url_encoded),
         element("VersionIdMarker", version_marker),
         *_next_marker_elements(listing, url_encoded),
-        *page_elements(keys_max, delimiter, url_encoded, is_truncated=listing.last is not None),
+        *pagination_elements(
+            keys_max, delimiter, url_encoded, is_truncated=listing.last is not None
+        ),
     ]
     if imported is not None:
         head.append(element("ImportSource", imported.source.hex()))
@@ -147,7 +149,7 @@ async def _start_position(
     version: bytes | None,
     after_key: VersionPosition | None,
 ) -> VersionPosition | None:
-    """Return the position after the markers. `after_key` is the position after the whole key."""
+    """Return where a version listing resumes. `after_key` skips all versions of `key_marker`."""
     key = key_marker.encode()
     if version is None or (after_key is not None and after_key.origin is StartMode.PAST):
         return after_key
@@ -204,7 +206,7 @@ def _render_version_element(
 
 
 def _render_import_element(record: ListedVersion, source: bytes) -> str:
-    """Render what an import needs to compare a version with its source without reading it."""
+    """Render the XML element by which `ostraka import` compares a listed version to its source."""
     decode, mark = msgspec.msgpack.decode, record.imported
     origin = version_origin(source, mark, decode(record.headers, type=Tags))
     state = tags_and_lock_digest(

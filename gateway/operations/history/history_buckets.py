@@ -1,4 +1,4 @@
-"""The operations that history buckets support. They differ from the usual ones only in the lookup."""
+"""The S3 operations on history buckets, which are read-only views of a bucket's past state."""
 
 from functools import partial
 from typing import Final
@@ -47,7 +47,7 @@ _HANDLERS: Final[dict[str, Handler]] = {
 
 
 def get_history_handler(operation: Operation) -> Handler:
-    """Return the handler for an operation on a history bucket. Raises MethodNotAllowed."""
+    """Return an operation's handler for a view of a bucket's past. Raises MethodNotAllowed."""
     handler = _HANDLERS.get(operation.name)
     if handler is None:
         raise read_only_error(operation)
@@ -55,7 +55,7 @@ def get_history_handler(operation: Operation) -> Handler:
 
 
 def read_only_error(operation: Operation) -> S3Error:
-    """Return the error for an operation that history buckets do not support."""
+    """Return the error for an operation that read-only views of a bucket's past do not support."""
     return S3Error(
         ErrorCode.METHOD_NOT_ALLOWED,
         "This bucket is a read-only view of another bucket's history, and does not support"

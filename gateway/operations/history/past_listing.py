@@ -1,6 +1,6 @@
-"""Lists a history bucket at a bounded cost per request.
+"""Lists a bucket's objects as they were at a past moment, at a bounded cost per request.
 
-A request may pass only keys that did not exist at that moment, and then returns an empty page. The
+A request may scan only keys that did not exist at that moment, and then returns an empty page. The
 last of those keys may have been purged, or be inside a folder that the caller may not list, so the
 marker holds it encrypted. The marker begins with the position at which the request began. A gateway
 of an earlier release takes it for a key just after that position, and repeats the search.
@@ -33,12 +33,12 @@ RECORDS_PER_REQUEST: Final = 10_000
 _AUTHORIZED_KEYS_MAX: Final = 100
 """The page size if each object must be authorized, which takes several metadata reads."""
 _RESUME_MARKER_SEPARATOR: Final = b"\tostraka-resume:"
-"""Precedes the encrypted key. The tab is the lowest character that XML allows."""
+"""Precedes the encrypted key in a pagination marker. Tab is the lowest character XML allows."""
 _HIGHEST_UTF8_CHARACTER: Final = "\U0010ffff".encode()
 
 
 async def list_past_objects(context: Context, params: ListObjectsInput) -> ListObjectsResult:
-    """Handle ListObjects and ListObjectsV2 for a history bucket."""
+    """Handle ListObjects and ListObjectsV2 for a read-only view of a bucket's past state."""
     entry, point = await open_history_bucket(context, params.bucket, params.principal)
     metadata, query = context.metadata, params.query
     scope = msgspec.msgpack.encode(
@@ -46,8 +46,8 @@ async def list_past_objects(context: Context, params: ListObjectsInput) -> ListO
     )
     marker = query.after.key if params.token and query.after else params.marker.encode()
     visible, _, sealed = marker.rpartition(_RESUME_MARKER_SEPARATOR)
-    if (key := _decrypt_key(metadata.credentials, sealed, scope)) is None:
-        visible = _as_marker(query.after)
+    if (key := _decrypt_marker(metadata.credentials, sealed, scope)) is None:
+        visible = _listing_marker(query.after)
     else:
         after = ListingPosition(StartMode.AFTER, key)
         params = replace(params, query=replace(query, after=after))
@@ -87,14 +87,14 @@ async def _render_metadata(
     return rendered
 
 
-def _as_marker(position: ListingPosition | None) -> bytes:
+def _listing_marker(position: ListingPosition | None) -> bytes:
     if position is None:
         return b""
     return position.key + (_HIGHEST_UTF8_CHARACTER if position.origin is StartMode.PAST else b"")
 
 
-def _decrypt_key(credentials: CredentialFactory, sealed: bytes, scope: bytes) -> bytes | None:
-    """Return the key in a marker of this listing, or None if the marker is an ordinary key."""
+def _decrypt_marker(credentials: CredentialFactory, sealed: bytes, scope: bytes) -> bytes | None:
+    """Decrypt the object key in a pagination marker. Return None if the marker is a plain key."""
     try:
         return credentials.open(urlsafe_b64decode(sealed), scope)
     except (ValueError, SecretDecryptionFailed):

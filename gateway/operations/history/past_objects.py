@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from gateway.authorization import HistoryBucketEntry
 from gateway.context import Context
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.last_records import find_last_records
+from gateway.metadata.bucket_history.last_records import find_latest_metadata
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
     BucketHistoryExpired,
@@ -38,14 +38,14 @@ _HISTORY_UNAVAILABLE_ERRORS: Final = (
 
 
 def cached_source_bucket(metadata: Metadata, name: HistoryBucketName) -> str | None:
-    """Return the name of the bucket that a history bucket shows, if that needs no metadata read."""
+    """Return the real bucket's name for a point-in-time alias, if that needs no metadata read."""
     if not name.name_hash:
         return name.bucket
     return next(filter(name.is_shortened_from, metadata.buckets.cached), None)
 
 
 async def find_source_bucket(metadata: Metadata, name: HistoryBucketName) -> str | None:
-    """Return the name of the bucket that a history bucket shows, or None if none matches."""
+    """Return the real bucket's name for a point-in-time alias, or None if no bucket matches."""
     if (cached := cached_source_bucket(metadata, name)) is not None:
         return cached
     async for kv in iter_keys_with_prefix(
@@ -57,7 +57,7 @@ async def find_source_bucket(metadata: Metadata, name: HistoryBucketName) -> str
 
 
 async def _read_source_bucket(metadata: Metadata, bucket: str) -> tuple[BucketEntry, str]:
-    """Return the bucket that a history bucket shows, and the label. Raises NoSuchBucket."""
+    """Resolve a point-in-time alias to (bucket, snapshot name or time). Raises NoSuchBucket."""
     name = parse_history_bucket_name(bucket)
     source = None if name is None else await find_source_bucket(metadata, name)
     if name is None or source is None:
@@ -66,12 +66,12 @@ async def _read_source_bucket(metadata: Metadata, bucket: str) -> tuple[BucketEn
 
 
 def as_history_bucket(entry: BucketEntry) -> HistoryBucketEntry:
-    """Return the bucket as its history appears: with neither versions nor lifecycle rules."""
+    """Return the bucket's entry without versioning and lifecycle rules, for views of its past."""
     record = replace(entry.record, versioning="")
     return HistoryBucketEntry(*entry._replace(record=record, lifecycle=()))
 
 
-async def _resolve_label(metadata: Metadata, entry: BucketEntry, label: str) -> PointInTime:
+async def _resolve_point_in_time(metadata: Metadata, entry: BucketEntry, label: str) -> PointInTime:
     time_us = parse_time_label(label)
     if time_us is None:
         return await metadata.bucket_history.at_snapshot(entry, label)
@@ -93,14 +93,14 @@ def translate_history_errors(bucket: str) -> Iterator[None]:
 async def open_history_bucket(
     context: Context, bucket: str, principal: Principal
 ) -> tuple[BucketEntry, PointInTime]:
-    """Authorize a request for a history bucket. Return its source bucket and the state it shows.
+    """Authorize a request for a bucket's past. Return the real bucket and the point in time.
 
     Raises NoSuchBucket, NotBucketOwner or AccessDenied.
     """
     entry, label = await _read_source_bucket(context.metadata, bucket)
     check_bucket_access(as_history_bucket(entry), principal)
     with translate_history_errors(bucket):
-        return entry, await _resolve_label(context.metadata, entry, label)
+        return entry, await _resolve_point_in_time(context.metadata, entry, label)
 
 
 async def find_past_object(
@@ -119,7 +119,7 @@ async def find_past_object(
     history_bucket = as_history_bucket(entry)
     with translate_history_errors(bucket):
         try:
-            point = await _resolve_label(metadata, entry, label)
+            point = await _resolve_point_in_time(metadata, entry, label)
             (state,) = await metadata.bucket_history.lookup_many(
                 entry, point, [entry.object_key(key)]
             )
@@ -143,14 +143,14 @@ async def find_past_object(
 async def with_last_tags_and_acls(
     context: Context, bucket: BucketEntry, past: ObjectEntry, principal: Principal
 ) -> list[ObjectEntry]:
-    """Return a past object with the tags and ACL of each later record that must permit access too.
+    """Return copies of a past object with its later tags and ACLs. A read must be allowed on each.
 
     The result is empty for an object that is still in the bucket.
     """
     if not past.record_key.startswith(keys.PAST_OBJECTS):
         return []
     variants = []
-    for later in await find_last_records(context.metadata.metastore, past):
+    for later in await find_latest_metadata(context.metadata.metastore, past):
         if principal.identity_id or principal.account_id != bucket.record.owner:
             require_readable(later)  # Only the owner may restore an object whose tags are unknown.
         # Another account that overwrites an object has no say in who may read the old one.

@@ -129,7 +129,7 @@ class AssembledObject:
 # Decoding
 
 
-def _decode(request: S3Request) -> CompleteUploadInput:
+def _decode_request(request: S3Request) -> CompleteUploadInput:
     parts = parse_completed_parts(request.document)
     for part in parts:
         if part.part_number < 1:
@@ -228,7 +228,7 @@ def _part_list_error(problem: PartListProblem, params: CompleteUploadInput) -> S
                 ErrorCode.INVALID_PART_ORDER, details={"UploadId": params.target.upload_id}
             )
         case PartNotFound(part):
-            return _invalid_part(params, part)
+            return _invalid_part_error(params, part)
         case PartTooSmall(part, size_bytes):
             return S3Error(
                 ErrorCode.ENTITY_TOO_SMALL,
@@ -241,7 +241,7 @@ def _part_list_error(problem: PartListProblem, params: CompleteUploadInput) -> S
             )
 
 
-def _invalid_part(params: CompleteUploadInput, part: ListedPart) -> S3Error:
+def _invalid_part_error(params: CompleteUploadInput, part: ListedPart) -> S3Error:
     return S3Error(
         ErrorCode.INVALID_PART,
         details={
@@ -321,16 +321,16 @@ def _check_part_checksums(
             elif algorithm.text == entry.record.declared_algorithm:
                 value = entry.record.declared
             else:
-                raise _invalid_part(params, listed)
+                raise _invalid_part_error(params, listed)
             if decode_base64(text) != value:
-                raise _invalid_part(params, listed)
+                raise _invalid_part_error(params, listed)
 
 
 # Handling
 
 
 async def _complete_upload(context: Context, request: S3Request) -> S3Response:
-    params = _decode(request)
+    params = _decode_request(request)
     attempts = Attempts(TooMuchContention("the upload was modified concurrently too many times"))
     while await attempts.next():
         bucket, upload, previous = await _find_upload(context, params.target)
@@ -351,7 +351,7 @@ async def _complete_upload(context: Context, request: S3Request) -> S3Response:
             was_deleted = previous is None and not attempts.number
             if not is_same_request or result is None or was_deleted:
                 raise no_such_upload(params.target)
-            return _encode(params, bucket, result)
+            return _encode_response(params, bucket, result)
         if attempts.number and state == COMPLETING and not is_same_request:
             raise S3Error(ErrorCode.OPERATION_ABORTED)  # another completion took over
         parts = await uploads.read_parts(context.metadata.metastore, upload.upload_id)
@@ -377,7 +377,7 @@ async def _complete_upload(context: Context, request: S3Request) -> S3Response:
             context, params, bucket, frozen, previous, assembly
         )
         if committed is not None:
-            return _encode(params, bucket, committed)
+            return _encode_response(params, bucket, committed)
 
 
 async def _find_upload(
@@ -491,7 +491,9 @@ async def _commit_assembled_object(
 # Encoding
 
 
-def _encode(params: CompleteUploadInput, bucket: BucketEntry, record: ObjectRecord) -> S3Response:
+def _encode_response(
+    params: CompleteUploadInput, bucket: BucketEntry, record: ObjectRecord
+) -> S3Response:
     headers = version_headers(written_version_id(record))
     headers += expiration_headers(bucket, params.target.key, record)
     headers += encryption_headers(record.encryption)

@@ -109,7 +109,7 @@ async def _list_parts(context: Context, request: S3Request) -> S3Response:
 
 
 def _import_element(upload: UploadRecord, imported: ImportRequest | None) -> str:
-    """Render the digest by which an import recognizes an upload that it started."""
+    """Render the XML element by which `ostraka import` recognizes an upload that it started."""
     if imported is None or not upload.imported.startswith(imported.source):
         return ""
     return element("Import", upload.imported.removeprefix(imported.source).hex())

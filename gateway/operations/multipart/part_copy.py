@@ -9,7 +9,7 @@ from gateway.metadata.records import PartRecord, UploadRecord
 from gateway.objects.bodies import StreamBody
 from gateway.objects.errors import BlobDamaged
 from gateway.operation import Operation, ResourceKind, RouteMatch
-from gateway.operations.keepalive_responses import AnnounceHeaders, Headers, with_keepalive
+from gateway.operations.keepalive_responses import EarlyHeadersCallback, Headers, with_keepalive
 from gateway.operations.multipart.parts import (
     UploadTarget,
     decode_upload_target,
@@ -56,7 +56,7 @@ class CopyPartInput:
     encryption: RequestedEncryption | None
 
 
-def _decode(request: S3Request) -> CopyPartInput:
+def _decode_request(request: S3Request) -> CopyPartInput:
     if request.body.size_bytes:
         raise S3Error(ErrorCode.INVALID_REQUEST, UNEXPECTED_BODY_MESSAGE)
     text = request.headers.get(_COPY_RANGE)
@@ -91,7 +91,9 @@ def _source_range(params: CopyPartInput, source: ObjectEntry) -> tuple[int, int]
     return offset, length
 
 
-async def _copy(context: Context, params: CopyPartInput, announce: AnnounceHeaders) -> S3Response:
+async def _copy_part(
+    context: Context, params: CopyPartInput, announce: EarlyHeadersCallback
+) -> S3Response:
     bucket_and_upload = await find_open_upload(context, params.target)
     upload = bucket_and_upload[1].record
     data_key = await part_data_key(context, upload, params.encryption)
@@ -120,7 +122,7 @@ async def _copy(context: Context, params: CopyPartInput, announce: AnnounceHeade
                 _skip_verification,
                 data_key,
             )
-            return _encode(upload, part, headers)
+            return _encode_response(upload, part, headers)
         except BlobDamaged:
             # Retry if the source was replaced concurrently. Otherwise its data is unreadable.
             _, reread = await find_copy_source(context, params.source, params.target.principal)
@@ -139,7 +141,7 @@ def _build_response_headers(encryption: bytes, source_version: str) -> Headers:
     return headers
 
 
-def _encode(upload: UploadRecord, part: PartRecord, headers: Headers) -> S3Response:
+def _encode_response(upload: UploadRecord, part: PartRecord, headers: Headers) -> S3Response:
     checksum = ""
     if upload.checksum_algorithm:  # S3 returns a checksum only if the upload requested one.
         algorithm, value = part_response_checksum(upload, part)
@@ -165,6 +167,6 @@ OPERATIONS: tuple[Operation, ...] = (
             headers=(COPY_SOURCE_HEADER,),
         ),
         permission="s3:PutObject",
-        handle=with_keepalive(_decode, _copy),
+        handle=with_keepalive(_decode_request, _copy_part),
     ),
 )

@@ -182,7 +182,7 @@ class PartDigests:
 
     @property
     def declared(self) -> tuple[str, bytes]:
-        """The client's (algorithm, checksum) if it differs from the upload's, else ("", b"")."""
+        """The client's (algorithm, checksum), or ("", b"") if absent or the upload's algorithm."""
         value = self._request_digests.checksum
         if self._upload_digests is None or self._request_digests.algorithm is None or value is None:
             return "", b""

@@ -10,7 +10,7 @@ from gateway.domain.versions import format_version_id
 from gateway.metadata.entries import etag_text
 from gateway.metadata.record_authorization import check_object_access
 from gateway.metadata.records import Checksum, PartRef
-from gateway.objects.manifest import visible_parts
+from gateway.objects.manifest import client_visible_parts
 from gateway.operation import (
     Operation,
     ResourceKind,
@@ -97,7 +97,9 @@ async def get_object_attributes(
         # In this response only, S3 omits the part count from a composite checksum.
         checksum = msgspec.structs.replace(record.checksum, parts=0)
         children.append(f"<Checksum>{checksum_elements(checksum)}</Checksum>")
-    if "ObjectParts" in requested and (parts := await visible_parts(record, context.objects)):
+    if "ObjectParts" in requested and (
+        parts := await client_visible_parts(record, context.objects)
+    ):
         children.append(_parts_element(parts, record.checksum, marker, _parse_max_parts(request)))
     if "StorageClass" in requested:
         children.append(element("StorageClass", record.storage_class or "STANDARD"))

@@ -57,7 +57,7 @@ class CopyPlan(NamedTuple):
 
 
 class CopyDestination(NamedTuple):
-    """The destination of a copy that is rewritten. `record` lacks the data-dependent fields."""
+    """The target of a copy whose data is stored again. `record` lacks fields computed from data."""
 
     entry: BucketEntry
     key: str

@@ -38,7 +38,7 @@ from gateway.operation import (
 )
 from gateway.operations.acl_grants import RequestedAcl, new_object_ownership, parse_acl_headers
 from gateway.operations.history.past_objects import find_past_object, with_last_tags_and_acls
-from gateway.operations.keepalive_responses import AnnounceHeaders, Headers, with_keepalive
+from gateway.operations.keepalive_responses import EarlyHeadersCallback, Headers, with_keepalive
 from gateway.operations.objects.copy_digests import compute_copy_digests
 from gateway.operations.objects.copy_encryption import (
     CopyDestination,
@@ -191,7 +191,7 @@ async def find_copy_source(
     return entry, current
 
 
-def _decode(request: S3Request) -> CopyObjectInput:
+def _decode_request(request: S3Request) -> CopyObjectInput:
     assert request.bucket is not None
     assert request.key is not None
     headers = request.headers
@@ -229,7 +229,7 @@ def _decode(request: S3Request) -> CopyObjectInput:
 
 
 async def _copy_object(
-    context: Context, copy: CopyObjectInput, announce: AnnounceHeaders
+    context: Context, copy: CopyObjectInput, announce: EarlyHeadersCallback
 ) -> S3Response:
     attempts = Attempts(S3Error(ErrorCode.OPERATION_ABORTED), limit=5)
     while await attempts.next():
@@ -277,7 +277,7 @@ async def _copy_object(
             if isinstance(error, BlobDamaged) and reread.mod_revision == source.mod_revision:
                 raise
             continue
-        return _encode(committed, _build_response_headers(copy, entry, source, committed))
+        return _encode_response(committed, _build_response_headers(copy, entry, source, committed))
 
 
 async def _authorize_tag_copy(
@@ -372,7 +372,7 @@ async def _build_record(
     )
 
 
-def _encode(record: ObjectRecord, headers: Headers) -> S3Response:
+def _encode_response(record: ObjectRecord, headers: Headers) -> S3Response:
     return xml_response(
         "CopyObjectResult",
         (
@@ -401,6 +401,6 @@ OPERATIONS: tuple[Operation, ...] = (
         name="CopyObject",
         match=RouteMatch("PUT", ResourceKind.OBJECT, headers=(COPY_SOURCE_HEADER,)),
         permission="s3:PutObject",
-        handle=with_keepalive(_decode, _copy_object),
+        handle=with_keepalive(_decode_request, _copy_object),
     ),
 )

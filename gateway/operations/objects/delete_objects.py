@@ -51,7 +51,7 @@ _REPLICA_ACTIONS = (_PERMISSION, "s3:ReplicateDelete")
 _CONCURRENT_DELETES = 32
 _IF_MATCH_SIZE_HEADER = "x-amz-if-match-size"
 _IF_MATCH_MODIFIED_HEADER = "x-amz-if-match-last-modified-time"
-_Lookups = dict[str, tuple[BucketEntry, ObjectEntry | None]]
+_LookupsByKey = dict[str, tuple[BucketEntry, ObjectEntry | None]]
 """The bucket and the current object of each key that a DeleteObjects request has looked up."""
 
 
@@ -194,7 +194,7 @@ async def _handle_delete_objects(context: Context, request: S3Request) -> S3Resp
     entry = await find_bucket(context, request)
     outcomes: list[DeleteItemResult | S3Error] = [DeleteItemResult()] * len(document.objects)
     items: list[tuple[int, DeleteItem]] = []
-    lookups: _Lookups = {}
+    lookups: _LookupsByKey = {}
     for position, each in enumerate(document.objects):
         try:
             item = _parse_item(each, bypass=bypass)
@@ -210,7 +210,11 @@ async def _handle_delete_objects(context: Context, request: S3Request) -> S3Resp
 
 
 async def _authorize_item(
-    context: Context, entry: BucketEntry, principal: Principal, item: DeleteItem, lookups: _Lookups
+    context: Context,
+    entry: BucketEntry,
+    principal: Principal,
+    item: DeleteItem,
+    lookups: _LookupsByKey,
 ) -> None:
     """Raise AccessDenied unless the caller may delete this key of a DeleteObjects request."""
     authorizer = get_authorizer(principal)
@@ -281,11 +285,11 @@ async def _delete_versioned(
 async def _delete_items_of_key(
     context: Context, entry: BucketEntry, items: Sequence[DeleteItem], cause: EventCause
 ) -> list[DeleteItemResult | S3Error]:
-    """Apply the items of one key in order. Consecutive deletes of versions are batched."""
+    """Run the requested deletes of one key in order, batching consecutive version deletes."""
     outcomes: list[DeleteItemResult | S3Error] = []
     for adds_markers, run in groupby(items, key=lambda item: item.version is None):
         if adds_markers:
-            outcomes += [await _add_marker(context, entry, item, cause) for item in run]
+            outcomes += [await _add_delete_marker(context, entry, item, cause) for item in run]
             continue
         deletes = [VersionDelete(item.version or b"", item.conditions, item.bypass) for item in run]
         results = await context.metadata.version_deletes.delete(entry, items[0].key, deletes, cause)
@@ -297,7 +301,7 @@ async def _delete_items_of_key(
     return outcomes
 
 
-async def _add_marker(
+async def _add_delete_marker(
     context: Context, entry: BucketEntry, item: DeleteItem, cause: EventCause
 ) -> DeleteItemResult | S3Error:
     try:

@@ -8,7 +8,7 @@ from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import PreconditionFailed
 from gateway.metadata.records import Checksum, ObjectRecord, PartRef
 from gateway.objects.errors import BlobDamaged, BlobUnavailable
-from gateway.objects.manifest import visible_parts
+from gateway.objects.manifest import client_visible_parts
 from gateway.operation import Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.objects.encryption import (
     RequestedEncryption,
@@ -73,7 +73,7 @@ class ResponseRange(msgspec.Struct, frozen=True, gc=False):
     parts_count: int = 0
 
 
-def _decode(request: S3Request) -> ReadObjectInput:
+def _decode_request(request: S3Request) -> ReadObjectInput:
     assert request.bucket is not None
     assert request.key is not None
     query, headers = request.query, request.headers
@@ -110,7 +110,7 @@ def _decode(request: S3Request) -> ReadObjectInput:
 async def head_object(
     context: Context, request: S3Request, find: FindObject = find_version
 ) -> S3Response:
-    params = _decode(request)
+    params = _decode_request(request)
     await next_stage()
     entry, current = await find(
         context, params.bucket, params.key, params.principal, params.version
@@ -132,7 +132,7 @@ async def head_object(
 async def get_object(
     context: Context, request: S3Request, find: FindObject = find_version
 ) -> S3Response:
-    params = _decode(request)
+    params = _decode_request(request)
     await next_stage()
     unreadable: ObjectEntry | None = None
     for _ in range(_ATTEMPTS_MAX):
@@ -197,7 +197,7 @@ async def _resolve_part(context: Context, number: int, record: ObjectRecord) -> 
     """
     await require_task()
     size = record.size_bytes
-    parts = await visible_parts(record, context.objects)
+    parts = await client_visible_parts(record, context.objects)
     if not parts:
         if number == 1:
             return ResponseRange(0, size, partial=size > 0)
@@ -226,7 +226,7 @@ async def _read_body(
     """Read a range as bytes if available at once, or as a stream with a verified first chunk."""
     is_streamed = params.prefers_stream and window.length > _NEVER_STREAMED_BYTES_MAX
     if data_key is None and record.data is not None and not is_streamed:
-        whole = context.objects.read_now(record.data)
+        whole = context.objects.try_read_sync(record.data)
         if whole is None:
             whole = await context.objects.read_small(record.data)
         if whole is not None:

@@ -17,13 +17,13 @@ from gateway.s3.checksums import Digests
 from gateway.s3.payload import Payload
 
 _OWNER_KEY: Final = keys.CANARY + b"scratch"
-"""A key that never has a record. Repair and recovery ignore blobs under the canary's prefix, and the
-sweep deletes those that a crash leaves.
+"""The unused metadata key that owns temporary bodies. Repair and recovery ignore blobs under this
+key's prefix, and orphan cleanup deletes those that a crash leaves.
 """
 
 
 @asynccontextmanager
-async def hold_verified_body(
+async def spool_verified_body(
     objects: ObjectStore, payload: Payload, digests: Digests, data_key: bytes
 ) -> AsyncIterator[Callable[[], Awaitable[StreamBody]]]:
     """Receive and verify a body, and provide a function that opens it, any number of times.

@@ -7,7 +7,7 @@ import msgspec
 from gateway.context import Context
 from gateway.domain.notifications import EventCause
 from gateway.metadata.entries import BucketEntry
-from gateway.metadata.objects.imported_versions import require_imported, with_imported_state
+from gateway.metadata.objects.imported_versions import require_imported, with_tags_and_lock_digest
 from gateway.metadata.records import ObjectRecord
 from gateway.operations.objects.versions import ObjectTarget, find_version
 from gateway.s3.errors import ErrorCode, S3Error
@@ -40,7 +40,7 @@ async def update_version_record(
         )
         if target.imported is not None:
             require_imported(target.imported.source, current.record)
-            record = with_imported_state(record)
+            record = with_tags_and_lock_digest(record)
         amended = await context.metadata.versions.update(entry, current, record, cause)
         if amended is not None:
             return entry, amended.record

@@ -136,7 +136,7 @@ async def _post_object(context: Context, request: S3Request) -> S3Response:
     has_checksum = declared_md5(headers) is not None or declared_checksum(headers) is not None
     require_checksum_if_locked(upload.lock, "Put Object", has_checksum=has_checksum)
     record = await _store_form_file(context, upload, file, headers)
-    return _encode(upload, record, fields, object_url(request))
+    return _encode_response(upload, record, fields, object_url(request))
 
 
 def decode_form_fields(
@@ -273,7 +273,7 @@ def build_success_redirect_url(target: str, bucket: str, key: str, etag: str) ->
     return parts._replace(query=query).geturl()
 
 
-def _encode(
+def _encode_response(
     upload: ObjectWrite, record: ObjectRecord, fields: Mapping[str, str], location: str
 ) -> S3Response:
     """Build the response, with the status or redirect that the form's fields request."""

@@ -14,7 +14,7 @@ from gateway.objects.reader import BlobStream
 from gateway.s3.message import ResponseStream
 
 PARTS_IN_MEMORY_MAX = 128
-"""How much of its object's part table a read holds. A whole table can take several megabytes."""
+"""Maximum number of part entries that a read keeps in memory. A full list can take megabytes."""
 
 
 async def read_range(
@@ -28,7 +28,7 @@ async def read_range(
         return b""
     objects = context.objects
     if data_key is not None and record.data is not None:
-        stored = objects.read_now(record.data)
+        stored = objects.try_read_sync(record.data)
         if stored is not None:
             return BlobCipher(data_key, b"").decrypt_blob(stored)[offset : offset + length]
     list_ranges = partial(_map_range_to_blobs, context, record, data_key, offset, length)

@@ -66,7 +66,7 @@ class RenameObjectInput:
     token: str | None
 
 
-def _decode(request: S3Request) -> RenameObjectInput:
+def _decode_request(request: S3Request) -> RenameObjectInput:
     assert request.bucket is not None
     assert request.key is not None
     headers = request.headers
@@ -115,7 +115,7 @@ def _parse_source(text: str | None) -> str:
 
 
 async def _rename_object(context: Context, request: S3Request) -> S3Response:
-    params = _decode(request)
+    params = _decode_request(request)
     entry, _ = await context.metadata.lookup(params.bucket, params.key, params.principal)
     rename = RenameRequest(
         entry.object_key(params.source),

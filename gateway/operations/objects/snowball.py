@@ -18,7 +18,7 @@ from gateway.metadata.record_authorization import check_object_access
 from gateway.operation import Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.error_map import to_s3_error
 from gateway.operations.objects.copy_object import COPY_SOURCE_HEADER
-from gateway.operations.objects.held_bodies import hold_verified_body
+from gateway.operations.objects.held_bodies import spool_verified_body
 from gateway.operations.objects.put_object import (
     PutObjectInput,
     check_object_size,
@@ -48,11 +48,11 @@ _BATCH_BYTES_MAX: Final = 1 << 20
 """Small entries are written concurrently, in batches of this size, so that they share flushes."""
 _DATA_KEY_BYTES: Final = 32
 _ERRORS_OF_THE_BUCKET: Final = (ErrorCode.NO_SUCH_BUCKET, ErrorCode.QUOTA_EXCEEDED)
-"""Errors that no single entry causes, so that they are never ignored."""
+"""Errors that concern the whole bucket, and abort an extraction even if errors are ignored."""
 
 
 class _EntryPayload(Payload):
-    """The body of an entry, which the archive's checksum has already covered."""
+    """The body of one file in a tar archive. The archive's checksum has already verified it."""
 
     def __init__(self, raw: UndecodedBody, size_bytes: int, archive: Payload) -> None:
         super().__init__(
@@ -65,7 +65,7 @@ class _EntryPayload(Payload):
         return self._archive.has_md5_or_checksum
 
 
-class _Extraction:
+class _ArchiveExtractor:
     """Validates and stores the entries of one archive."""
 
     def __init__(self, context: Context, request: S3Request) -> None:
@@ -161,7 +161,7 @@ class _Extraction:
 
     @contextmanager
     def _handle_errors(self, name: str) -> Iterator[None]:
-        """Name the entry in its error, or skip it if the client wants errors to be ignored.
+        """Add the archive entry's name to an error, or suppress the error if the client asked to.
 
         Failures of the store are never ignored, because repeating the request may succeed.
         """
@@ -182,7 +182,7 @@ class _Extraction:
             self.skipped += 1
 
 
-async def _extract(context: Context, request: S3Request) -> S3Response:
+async def _extract_archive(context: Context, request: S3Request) -> S3Response:
     check_object_size(get_payload(request))
     principal = get_principal(request)
     if principal.access_key and "authorization" not in request.headers:
@@ -190,10 +190,10 @@ async def _extract(context: Context, request: S3Request) -> S3Response:
             ErrorCode.NOT_IMPLEMENTED,
             "A presigned URL is valid for one key, so it cannot upload a snowball archive.",
         )
-    extraction, payload = _Extraction(context, request), get_payload(request)
+    extraction, payload = _ArchiveExtractor(context, request), get_payload(request)
     await extraction.authorize()
     digests, data_key = payload.digests(), context.randomness.token(_DATA_KEY_BYTES)
-    async with hold_verified_body(context.objects, payload, digests, data_key) as open_archive:
+    async with spool_verified_body(context.objects, payload, digests, data_key) as open_archive:
         await extraction.validate(await open_archive())
         await extraction.store(await open_archive())
     etag, skipped = quote_etag(digests.md5.hex()), str(extraction.skipped)
@@ -210,7 +210,7 @@ OPERATIONS: tuple[Operation, ...] = (
             absent_headers=(COPY_SOURCE_HEADER, *REPLICATION_AND_IMPORT_HEADERS),
         ),
         permission="s3:PutObject",
-        handle=_extract,
+        handle=_extract_archive,
         length_required=True,
     ),
 )

@@ -91,7 +91,7 @@ async def missing_object_error(
     """Return the error for a key with no current object, noting a delete marker if there is one."""
     if entry.record.versioning:
         await require_task()
-        marker = await context.metadata.versions.current_marker(entry, key)
+        marker = await context.metadata.versions.current_delete_marker(entry, key)
         if marker is not None and changing:
             return _delete_marker_method_error(marker.record, changing)
         if marker is not None:

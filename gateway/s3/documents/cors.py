@@ -60,7 +60,7 @@ def _parse_rule(node: "etree._Element") -> CorsRuleDocument:
             raise malformed_xml(f"{name} is not expected here")
     if not lists["AllowedOrigin"] or not lists["AllowedMethod"]:
         raise malformed_xml("a CORSRule must contain AllowedOrigin and AllowedMethod")
-    _validate_lists(lists)
+    _validate_rule_values(lists)
     if len(singles.get("ID", "")) > ID_LENGTH_MAX:
         raise invalid_request(f"ID length should not exceed allowed limit of {ID_LENGTH_MAX}")
     return CorsRuleDocument(
@@ -73,7 +73,7 @@ def _parse_rule(node: "etree._Element") -> CorsRuleDocument:
     )
 
 
-def _validate_lists(lists: dict[str, list[str]]) -> None:
+def _validate_rule_values(lists: dict[str, list[str]]) -> None:
     for method in lists["AllowedMethod"]:
         if method not in METHODS:
             raise invalid_request(

@@ -176,12 +176,14 @@ def _parse_destination(node: "etree._Element") -> ReplicationFields:
             raise _not_implemented(name)
     return {
         "arn": text_of(parts["Bucket"]).strip(),
-        "account": _parse_name(parts["Account"]) if "Account" in parts else "",
-        "storage_class": _parse_name(parts["StorageClass"]) if "StorageClass" in parts else "",
+        "account": _parse_account_or_class(parts["Account"]) if "Account" in parts else "",
+        "storage_class": _parse_account_or_class(parts["StorageClass"])
+        if "StorageClass" in parts
+        else "",
     }
 
 
-def _parse_name(node: "etree._Element") -> str:
+def _parse_account_or_class(node: "etree._Element") -> str:
     text = text_of(node).strip()
     if _ACCOUNT_OR_CLASS_PATTERN.fullmatch(text) is None:
         raise malformed_xml(

@@ -2,7 +2,7 @@
 
 from gateway.http.request_watch import TraceFilter, TracePoll
 from ops.admin.api.routing import Backend, signed_router
-from ops.admin.doctor import DoctorReport, applicable_checks, give_advice, run_checks
+from ops.admin.doctor import DoctorReport, applicable_checks, list_suggestions, run_checks
 from ops.admin.doctor_inputs import gather_doctor_inputs
 from ops.admin.lost_objects import LostObjectsPage
 from ops.admin.metadata_copy import (
@@ -36,7 +36,7 @@ async def run_doctor(backend: Backend) -> DoctorReport:
         now_seconds,
         inputs.etcd_version,
         applicable_checks(inputs),
-        give_advice(inputs),
+        list_suggestions(inputs),
     )
 
 

@@ -8,7 +8,7 @@ from pydantic import BaseModel, Field
 from gateway.domain.identity.iam import IamError
 from gateway.iam.operator_actions import run_operator_action
 from ops.admin.accounts import Account, MasterKey, account_view, master_key_view
-from ops.admin.api.rejections import as_rejections
+from ops.admin.api.rejections import translate_errors
 from ops.admin.api.routing import Backend, signed_router
 from ops.admin.errors import AdminError
 
@@ -47,7 +47,7 @@ async def list_accounts(backend: Backend) -> list[Account]:
 @router.post("/accounts", status_code=201)
 async def create_account(backend: Backend, new: CreateAccountRequest) -> Account:
     """Create an account with one access key. Only this response contains the secret key."""
-    with as_rejections(name=new.name):
+    with translate_errors(name=new.name):
         created = await backend.clients.metadata.accounts.create(**new.model_dump())
     return msgspec.structs.replace(
         account_view(created.record), access_key=created.access_key, secret_key=created.secret_key
@@ -57,7 +57,7 @@ async def create_account(backend: Backend, new: CreateAccountRequest) -> Account
 @router.delete("/accounts/{name}", status_code=204)
 async def delete_account(backend: Backend, name: str) -> None:
     """Delete an account that owns no buckets."""
-    with as_rejections(name=name):
+    with translate_errors(name=name):
         await backend.clients.metadata.accounts.delete(name)
 
 
@@ -66,7 +66,7 @@ async def run_iam_action(backend: Backend, call: IamActionRequest) -> dict[str, 
     """Run an IAM action as an account's root user, and return the members of IAM's result."""
     metadata = backend.clients.metadata
     try:
-        with as_rejections(name=call.account):
+        with translate_errors(name=call.account):
             result = await run_operator_action(metadata, call.account, call.action, call.parameters)
     except IamError as error:
         code, status = error.code.value

@@ -37,7 +37,7 @@ def readiness_response(why_unready: str) -> ProbeResponse:
     return ProbeResponse({"status": "ready"}, 200)
 
 
-class DeferredApplication:
+class LazyAdminApplication:
     """Answers the two health checks itself, and builds the full application for any other request.
 
     Importing the admin API costs as much as the rest of a store's start, and a store in a test

@@ -35,10 +35,10 @@ _REJECTIONS: Final[dict[type[Exception], tuple[int, str, str]]] = {
 
 
 @contextmanager
-def as_rejections(**values: str) -> Iterator[None]:
+def translate_errors(**values: str) -> Iterator[None]:
     """Raise an AdminError in place of a known error.
 
-    Every route runs inside this. A route uses it again to add the `values` that name an entity.
+    Every route runs inside this. A route may nest it to add `values` that name the affected entity.
     """
     try:
         yield

@@ -17,8 +17,8 @@ _LOOKUP_TIMEOUT_SECONDS: Final = 1.0
 _log = logging.getLogger("ostraka.admin")
 
 
-class RememberedRootKeys:
-    """Root's access keys, as this process last read them from a cluster's records."""
+class RootKeyCache:
+    """A cache of root's access keys, for authenticating while the metadata store is down."""
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
@@ -31,7 +31,7 @@ class RememberedRootKeys:
         await cancel_and_wait(self._task)
 
     async def identity(self, access_key: str) -> Identity | None:
-        """Look up an access key. Use the remembered identity only if the records do not respond."""
+        """Look up an access key, falling back to the cache if the metadata store is down."""
         remembered = self._identities.get(access_key)
         if remembered is None or self._clients.uses_single_metastore:
             return await self._clients.metadata.identity(access_key)

@@ -16,8 +16,8 @@ from fastapi.routing import APIRoute
 
 from ops.admin.api.audited_names import format_audited_entities
 from ops.admin.api.auth import authenticate, read_body, require_signed_body
-from ops.admin.api.rejections import as_rejections
-from ops.admin.api.root_keys import RememberedRootKeys
+from ops.admin.api.rejections import translate_errors
+from ops.admin.api.root_keys import RootKeyCache
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.errors import AdminError, ErrorResponse
 
@@ -31,7 +31,7 @@ class BackendReadinessGate:
 
     def __init__(self) -> None:
         self.backend: AdminBackend | None = None
-        self.root_keys: RememberedRootKeys | None = None
+        self.root_keys: RootKeyCache | None = None
         self._is_leaving = False
 
     def leave(self) -> None:
@@ -76,7 +76,7 @@ class SignedRoute(APIRoute):
 
         @functools.wraps(function)
         async def encode(**arguments: Any) -> Response:
-            with as_rejections():
+            with translate_errors():
                 result = await function(**arguments)
             if result is None:
                 return Response(status_code=status)

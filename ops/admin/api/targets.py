@@ -4,7 +4,7 @@ from pydantic import BaseModel, Field
 
 from gateway.domain.broker_addresses import broker_system_for_url
 from gateway.metadata.settings.remotes import REGION_DEFAULT
-from ops.admin.api.rejections import as_rejections
+from ops.admin.api.rejections import translate_errors
 from ops.admin.api.routing import Backend, signed_router
 from ops.admin.targets import DestinationView, RemoteView, destination_view, remote_view
 from ops.keeper.notifications.brokers.clients import require_client_library
@@ -47,7 +47,7 @@ async def list_destinations(backend: Backend) -> list[DestinationView]:
 async def create_destination(backend: Backend, new: CreateDestinationRequest) -> DestinationView:
     """Create or replace a destination of event notifications."""
     destinations = backend.clients.metadata.destinations
-    with as_rejections(name=new.name):
+    with translate_errors(name=new.name):
         if system := broker_system_for_url(new.url):
             require_client_library(system)
         return destination_view(await destinations.create(**new.model_dump()))
@@ -56,7 +56,7 @@ async def create_destination(backend: Backend, new: CreateDestinationRequest) ->
 @router.delete("/destinations/{name}", status_code=204)
 async def delete_destination(backend: Backend, name: str) -> None:
     """Delete a destination and its queued events."""
-    with as_rejections(name=name):
+    with translate_errors(name=name):
         await backend.clients.metadata.destinations.delete(name)
 
 
@@ -71,12 +71,12 @@ async def create_remote(backend: Backend, new: CreateRemoteRequest) -> RemoteVie
     """Create or replace a replication remote."""
     metadata = backend.clients.metadata
     if new.account:
-        with as_rejections(name=new.account):
+        with translate_errors(name=new.account):
             account_id = (await metadata.accounts.get_by_name_or_id(new.account)).account_id
     else:  # a replacement stays restricted to the same account
         known = await metadata.remotes.read(new.name)
         account_id = "" if known is None else known.account_id
-    with as_rejections(name=new.name):
+    with translate_errors(name=new.name):
         fields = new.model_dump(exclude={"account"})
         return remote_view(await metadata.remotes.create(**fields, account_id=account_id))
 
@@ -84,5 +84,5 @@ async def create_remote(backend: Backend, new: CreateRemoteRequest) -> RemoteVie
 @router.delete("/remotes/{name}", status_code=204)
 async def delete_remote(backend: Backend, name: str) -> None:
     """Delete a replication remote."""
-    with as_rejections(name=name):
+    with translate_errors(name=name):
         await backend.clients.metadata.remotes.delete(name)

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from ops.admin.backend.deployment import Deployment
 from ops.admin.backend.traffic import WorkerTraffic
-from ops.admin.bucket_history.changes import ChangeService
+from ops.admin.bucket_history.changes import ChangeFeedService
 from ops.admin.bucket_history.deleted_buckets import DeletedBucketService
 from ops.admin.bucket_history.rewinds import RewindService
 from ops.admin.bucket_history.settings import BucketHistoryService
@@ -18,7 +18,7 @@ from ops.canary.result import CanaryResult
 from ops.config.process_settings import ProcessSettings
 from ops.health.assess import assess
 from ops.monitoring.metrics import DriveCounts, StoreCounts
-from ops.runtime.process_metrics import ProcessWatch
+from ops.runtime.process_metrics import ProcessMonitor
 from ops.store.clients import Clients
 from placement.recovery_speed import RecoverySpeed, parse_recovery_speed
 
@@ -31,7 +31,7 @@ class AdminBackend:
         settings: ProcessSettings,
         clients: Clients,
         deployment: Deployment,
-        watch: ProcessWatch,
+        watch: ProcessMonitor,
         canary_result: Callable[[], CanaryResult],
         traffic: WorkerTraffic | None = None,
     ) -> None:
@@ -45,7 +45,7 @@ class AdminBackend:
         self._assess_lock = asyncio.Lock()
         self.limits = QuotaService(clients.metadata, clients.clock)
         self.bucket_history = BucketHistoryService(clients)
-        self.bucket_changes = ChangeService(clients.metadata, clients.clock)
+        self.bucket_changes = ChangeFeedService(clients.metadata, clients.clock)
         self.rewinds = RewindService(clients.metadata, clients.clock)
         self.deleted_buckets = DeletedBucketService(clients.metadata, clients.clock)
         self.lost_objects = LostObjectFinder(clients, deployment.reports)
@@ -58,7 +58,7 @@ class AdminBackend:
 
     async def status(self) -> Status:
         (inputs, jobs, space), workers_respond = await asyncio.gather(
-            self.deployment.observe(), self._workers.any_responds()
+            self.deployment.observe(), self._workers.any_worker_responds()
         )
         topology, clock = self.clients.topology, self.clients.clock
         inputs = replace(
@@ -106,7 +106,7 @@ class AdminBackend:
             data_shards=cluster.scheme.k,
             parity_shards=cluster.scheme.m,
         )
-        await self.deployment.add_counts(counts, self._watch)
+        await self.deployment.add_metrics(counts, self._watch)
         counts.processes = tuple(sorted(counts.processes, key=lambda process: process.name))
         return counts
 

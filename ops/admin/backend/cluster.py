@@ -26,24 +26,24 @@ from ops.health.keeper_findings import KeeperFindings, keeper_findings_of
 from ops.health.readiness import why_clock_is_unready, why_drives_are_unready
 from ops.keeper.job_status import JobStatuses, read_job_statuses
 from ops.keeper.repair.drive_last_seen import LastSeenDrives, read_last_seen
-from ops.keeper.repair.node_runs import NodeRuns
+from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.monitoring.drive_counts import CommitTotals, drive_counts
 from ops.monitoring.metrics import DriveCounts, StoreCounts
 from ops.monitoring.process_counters import MonotonicCounters
-from ops.runtime.process_metrics import MetadataStats, ProcessWatch
+from ops.runtime.process_metrics import MetadataStats, ProcessMonitor
 from ops.store.clients import Clients
 from ops.store.metadata_age import read_metadata_state
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.membership.conflicts import NameConflict, read_name_conflicts
-from placement.membership.movable_records import MovableRecords
+from placement.membership.movable_records import MovableMetadata
 from placement.membership.records import CLUSTER, MachineRecord, read_machines
 from placement.metastore.etcd.store import EtcdMetastore
 from placement.metastore.interface import Range
 from storage_node.interface import DriveReport
 
 
-class _PublishedRecords(NamedTuple):
-    """The records that the cluster's processes have published in etcd."""
+class _PublishedStatus(NamedTuple):
+    """The status of jobs, drives and machines that the cluster's processes have stored in etcd."""
 
     jobs: JobStatuses
     last_seen: LastSeenDrives
@@ -59,7 +59,7 @@ class ClusterDeployment:
         self._grown = MonotonicCounters()
         self._commits = CommitTotals()
         self._surveyor = NodeSurveyor(clients)
-        assert isinstance(clients.metastore, MovableRecords)
+        assert isinstance(clients.metastore, MovableMetadata)
         self._database = DatabaseObserver(clients.membership, clients.metastore, clients.clock)
         self.drives = DriveService(clients)
 
@@ -88,13 +88,13 @@ class ClusterDeployment:
         assert isinstance(store, EtcdMetastore)
         assert member is not None
         records, statuses, database, reports, survey = await asyncio.gather(
-            self._read_published(),
+            self._read_published_status(),
             store.maintenance.statuses(),
             self._database.observe(),
             self.reports(),
             self._surveyor.survey(),
         )
-        jobs, last_seen, machines, name_conflicts = records or _PublishedRecords(JobStatuses(), {})
+        jobs, last_seen, machines, name_conflicts = records or _PublishedStatus(JobStatuses(), {})
         keeper, etcd_responds = keeper_findings_of(jobs), records is not None
         if etcd_responds and database.responds:
             try:
@@ -105,7 +105,7 @@ class ClusterDeployment:
                 else:
                     etcd_responds = False
         hosts = {node.host for node in member.view.nodes.values()}
-        runs = NodeRuns.from_records(member.view.nodes, member.view.drives)
+        runs = NodeProcessIds.from_records(member.view.nodes, member.view.drives)
         placed = {drive.drive_id for drive in self._clients.topology.map.drives}
         etcd = summarize_etcd(
             statuses, responds=etcd_responds, holds_records=not database.holds_records
@@ -169,7 +169,7 @@ class ClusterDeployment:
         machines = (await read_machines(self._clients.membership)).values()
         return {machine.name: machine.region for machine in machines if machine.region}
 
-    async def add_counts(self, counts: StoreCounts, watch: ProcessWatch) -> None:
+    async def add_metrics(self, counts: StoreCounts, watch: ProcessMonitor) -> None:
         counts.processes += (watch.counts(self._clients.commits()),)
         for process in counts.processes:
             self._commits.record(process.name, process.commits)
@@ -177,9 +177,9 @@ class ClusterDeployment:
         counts.metadata_reads = self._commits.total("reads")
 
     async def _with_current_deletion_hold(self, keeper: KeeperFindings) -> KeeperFindings:
-        """Refresh whether deletion is on hold in the findings. Raises MetastoreUnavailable.
+        """Update `keeper` with whether shard deletion is paused. Raises MetastoreUnavailable.
 
-        The report lags by seconds, both when the hold is placed and when it is confirmed.
+        Deletion pauses after a metadata rebuild, and the keeper's own report lags by seconds.
         """
         state = await read_metadata_state(self._clients.metastore)
         assert self._clients.member is not None
@@ -190,13 +190,13 @@ class ClusterDeployment:
         is_held, is_behind = bool(state.rebuilt), bool(state.rebuilt and state.rebuilt.behind)
         return replace(keeper, is_deletion_held=is_held, is_metadata_behind=is_behind)
 
-    async def _read_published(self) -> _PublishedRecords | None:
-        """Read the published records. Return None if etcd does not respond."""
+    async def _read_published_status(self) -> _PublishedStatus | None:
+        """Read the status of jobs, drives and machines. Return None if etcd does not respond."""
         try:
             # Reading the cluster's record also tells the client whether checksums were turned on.
             membership = self._clients.membership
             await membership.get_many([CLUSTER])
-            return _PublishedRecords(
+            return _PublishedStatus(
                 await read_job_statuses(membership),
                 await read_last_seen(membership),
                 (await read_machines(membership)).values(),

@@ -1,4 +1,4 @@
-"""Observes a cluster's PostgreSQL through the reports in etcd, without waiting out an outage."""
+"""Reports the state of a cluster's PostgreSQL from etcd, so that an outage does not block."""
 
 import asyncio
 import contextlib
@@ -8,7 +8,7 @@ from ops.admin.records_move.command import observe_move
 from ops.health.inputs import ObservedDatabase
 from ops.keeper.writer_reports import read_writer_reports
 from placement.errors import MetastoreUnavailable
-from placement.membership.movable_records import MovableRecords
+from placement.membership.movable_records import MovableMetadata
 from placement.membership.records import CLUSTER
 from placement.metastore.interface import Metastore
 from placement.metastore.postgres.store import RETRY_TIMEOUT_SECONDS
@@ -16,8 +16,8 @@ from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import cancel_and_wait
 
 FAILOVER_GRACE_SECONDS: Final = 60.0
-"""How long a gateway stays ready while no writer can use the database. Its clients then wait or get
-a 503 that they retry, which is better than a load balancer without gateways."""
+"""How long a gateway stays ready while PostgreSQL is not writable. Its clients then wait or get a
+503 that they retry, which is better than a load balancer without gateways."""
 _LONG_READ_TIMEOUT_SECONDS: Final = 5.0
 """The timeout of a test read from PostgreSQL while a metadata writer reports that it works."""
 _SHORT_READ_TIMEOUT_SECONDS: Final = 0.4
@@ -26,9 +26,9 @@ _RETRY_SECONDS: Final = 0.5
 
 
 class DatabaseObserver:
-    """Finds out where the records are, and whether this process can read them from PostgreSQL."""
+    """Reports where object metadata is stored, and whether this process can read PostgreSQL."""
 
-    def __init__(self, membership: Metastore, records: MovableRecords, clock: Clock) -> None:
+    def __init__(self, membership: Metastore, records: MovableMetadata, clock: Clock) -> None:
         self._membership = membership
         self._records = records
         self._clock = clock
@@ -39,15 +39,15 @@ class DatabaseObserver:
         await cancel_and_wait(self._reading)
 
     async def observe(self) -> ObservedDatabase:
-        """Return PostgreSQL's state. If etcd is down, omit writer reports and move progress."""
+        """Return PostgreSQL's state, omitting writer and migration status if etcd is down."""
         try:
             writers, move = await asyncio.gather(
                 read_writer_reports(self._membership), observe_move(self._membership)
             )
-            if move.step != "none" and self._records.are_in_etcd:
+            if move.step != "none" and self._records.is_in_etcd:
                 await self._records.refresh()
         except MetastoreUnavailable:
-            if self._records.are_in_etcd:
+            if self._records.is_in_etcd:
                 return ObservedDatabase()
             return ObservedDatabase(
                 holds_records=True,
@@ -56,8 +56,8 @@ class DatabaseObserver:
         is_working = any(writer.is_serving for writer in writers)
         seconds = _LONG_READ_TIMEOUT_SECONDS if is_working else _SHORT_READ_TIMEOUT_SECONDS
         return ObservedDatabase(
-            holds_records=not self._records.are_in_etcd,
-            responds=self._records.are_in_etcd or await self._can_read_within(seconds),
+            holds_records=not self._records.is_in_etcd,
+            responds=self._records.is_in_etcd or await self._can_read_within(seconds),
             writers=writers,
             move_step="" if move.step in ("none", "done") else move.step,
             move_copied=move.copied,
@@ -80,7 +80,7 @@ class DatabaseObserver:
         return "the records cannot be read from PostgreSQL: see `ostraka admin status`"
 
     async def _can_read_within(self, seconds: float) -> bool:
-        """Return whether a test read succeeds within `seconds`. If not, it keeps running."""
+        """Return whether a test read succeeds within `seconds`. A slower read is not cancelled."""
         if self._reading is None or self._reading.done():
             self._reading_since = self._clock.monotonic()
             self._reading = asyncio.create_task(self._read_until_success())

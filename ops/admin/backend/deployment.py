@@ -7,7 +7,7 @@ from ops.admin.drives.service import DriveService
 from ops.health.inputs import HealthInputs
 from ops.keeper.job_status import JobStatuses
 from ops.monitoring.metrics import DriveCounts, StoreCounts
-from ops.runtime.process_metrics import MetadataStats, ProcessWatch
+from ops.runtime.process_metrics import MetadataStats, ProcessMonitor
 from storage_node.interface import DriveReport
 
 
@@ -20,7 +20,7 @@ class DeploymentObservation(NamedTuple):
 
 
 class Deployment(Protocol):
-    """The source of the observations that differ between `serve` and a cluster."""
+    """Provides status and metrics, hiding whether the store is a single machine or a cluster."""
 
     @property
     def drives(self) -> DriveService: ...
@@ -43,7 +43,7 @@ class Deployment(Protocol):
         """Return each drive's I/O counters. `requests` has the reads that bypassed the node."""
         ...
 
-    async def add_counts(self, counts: StoreCounts, watch: ProcessWatch) -> None:
+    async def add_metrics(self, counts: StoreCounts, watch: ProcessMonitor) -> None:
         """Add this process's counters and any deployment-specific metrics to `counts`."""
         ...
 

@@ -17,10 +17,10 @@ from ops.health.inputs import HealthInputs, LocalMetadata
 from ops.health.keeper_findings import keeper_findings_of
 from ops.keeper.job_status import JobStatuses, ReplacedMetadataFile
 from ops.keeper.jobs import BackgroundJobs
-from ops.monitoring.drive_counts import commit_counts, drive_counts, shard_commits
+from ops.monitoring.drive_counts import commit_counts, drive_counts, shard_commit_counts
 from ops.monitoring.metrics import CommitCounts, DriveCounts, StoreCounts
 from ops.monitoring.process_counters import MonotonicCounters
-from ops.runtime.process_metrics import CommitStats, ProcessResourceUsage, ProcessWatch
+from ops.runtime.process_metrics import CommitStats, ProcessMonitor, ProcessResourceUsage
 from ops.runtime.verbs import StorageVerb
 from ops.store.clients import Clients
 from ops.store.empty_directories import EmptyDirectoryFinder
@@ -119,7 +119,7 @@ class ServeDeployment:
             jobs.repair.former_metadata = ReplacedMetadataFile(former, os.stat(former).st_ctime)
         return jobs
 
-    async def add_counts(self, counts: StoreCounts, watch: ProcessWatch) -> None:
+    async def add_metrics(self, counts: StoreCounts, watch: ProcessMonitor) -> None:
         counts.node = NODE
         counts.processes += (watch.counts(),)
         with contextlib.suppress(PeerUnavailable, MetastoreUnavailable):
@@ -146,7 +146,7 @@ class ServeDeployment:
             counts.operations["get"] += direct.reads + own.reads
             counts.seconds["get"] += direct.seconds + own.seconds
             counts.bytes["get"] += direct.read_bytes + own.read_bytes
-        return tuple(drives), shard_commits(stats, self._grown)
+        return tuple(drives), shard_commit_counts(stats, self._grown)
 
     async def etcd_version(self) -> str:
         return ""

@@ -30,31 +30,33 @@ class GatewayWorkers:
         for connection in self._connections.values():
             await connection.close()
 
-    async def any_responds(self) -> bool:
+    async def any_worker_responds(self) -> bool:
         """Return True if any worker responds, or if this process is configured without workers."""
-        counts = await self._query_each(WorkerVerb.REQUEST_COUNTS, RequestCounts)
+        counts = await self._query_workers(WorkerVerb.REQUEST_COUNTS, RequestCounts)
         return any(counts) or not self._settings.workers
 
     async def request_counts(self) -> RequestCounts:
         """Return the request counters of all workers, including those that have exited."""
         for number, counts in enumerate(
-            await self._query_each(WorkerVerb.REQUEST_COUNTS, RequestCounts)
+            await self._query_workers(WorkerVerb.REQUEST_COUNTS, RequestCounts)
         ):
             self._totals.record(number, counts)
         return self._totals.total()
 
     async def process_counts(self) -> list[ProcessResourceUsage]:
-        responses = await self._query_each(WorkerVerb.PROCESS_STATS, ProcessResourceUsage)
+        responses = await self._query_workers(WorkerVerb.PROCESS_STATS, ProcessResourceUsage)
         return [one for one in responses if one is not None]
 
     async def trace(self, poll: TracePoll) -> list[TraceSample]:
-        """Return each worker's requests that finished since the same watcher last polled."""
-        samples = await self._query_each(
+        """Return each worker's requests that finished since this trace client last polled."""
+        samples = await self._query_workers(
             WorkerVerb.TRACE, TraceSample, msgspec.msgpack.encode(poll)
         )
         return [one for one in samples if one is not None]
 
-    async def _query_each(self, verb: int, model: type[T], request: bytes = b"") -> list[T | None]:
+    async def _query_workers(
+        self, verb: int, model: type[T], request: bytes = b""
+    ) -> list[T | None]:
         async def call(number: int) -> T | None:
             try:
                 worker = await self._connect(number)

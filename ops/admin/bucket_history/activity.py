@@ -1,4 +1,4 @@
-"""Adds up a bucket's changes by requester and time, to show when damage began. No I/O."""
+"""Counts a bucket's changes by requester and time, to show when unwanted changes began. No I/O."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
@@ -7,7 +7,7 @@ from typing import Final
 from gateway.metadata.history_format.history_records import Change, ChangeKind
 
 BURST_GAP_US: Final = 60_000_000
-"""A requester's pause of this length ends a burst."""
+"""Changes by one requester that are this far apart are reported as separate bursts of activity."""
 
 
 @dataclass(slots=True)
@@ -62,7 +62,7 @@ class ActivityPage:
 def count_changes(
     slots: dict[tuple[int, str], Burst], changes: Iterable[Change], slot_us: int
 ) -> None:
-    """Add changes to `slots`, whose keys are the number of a time slot and a requester."""
+    """Add changes to the totals in `slots`, which is keyed by (time interval number, requester)."""
     for change in changes:
         counted = Burst(change.requester, change.time_us, change.time_us, settings=change.settings)
         match change.kind:
@@ -84,9 +84,9 @@ def count_changes(
 
 
 def find_bursts(slots: Iterable[Burst]) -> list[Burst]:
-    """Join each requester's slots until it pauses, or starts to overwrite or delete far more.
+    """Merge each requester's time intervals into bursts of activity, split at pauses and surges.
 
-    The second rule separates the misuse of a key from the work of its owner before that.
+    A surge in overwrites or deletes separates the misuse of an access key from its normal use.
     """
     bursts: list[Burst] = []
     latest: dict[str, tuple[Burst, int]] = {}
@@ -95,7 +95,7 @@ def find_bursts(slots: Iterable[Burst]) -> list[Burst]:
         if (
             burst is None
             or slot.first_us - burst.last_us > BURST_GAP_US
-            or _is_surge(slot, burst, peak)
+            or _is_data_loss_surge(slot, burst, peak)
         ):
             bursts.append(burst := replace(slot))
             peak = 0
@@ -105,6 +105,6 @@ def find_bursts(slots: Iterable[Burst]) -> list[Burst]:
     return sorted(bursts, key=lambda burst: burst.first_us)
 
 
-def _is_surge(slot: Burst, burst: Burst, peak: int) -> bool:
+def _is_data_loss_surge(slot: Burst, burst: Burst, peak: int) -> bool:
     is_established = burst.last_us - burst.first_us > 5 * BURST_GAP_US
     return is_established and slot.losses >= 10 * (peak + 1)

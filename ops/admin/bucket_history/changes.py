@@ -24,7 +24,7 @@ _TIME_SLOTS_PER_PAGE_MAX: Final = 5000
 """The number of time slots after which a page of bucket activity ends."""
 
 
-class ChangeService:
+class ChangeFeedService:
     """The changes of all buckets, with their requesters. All methods raise AdminError."""
 
     def __init__(self, metadata: Metadata, clock: Clock) -> None:
@@ -52,7 +52,7 @@ class ChangeService:
         *,
         newest_first: bool = False,
     ) -> ActivityPage:
-        """Add up the next changes, from the start of the period or backwards from the present."""
+        """Return a page of change counts by requester and time interval, oldest or newest first."""
         slots: dict[tuple[int, str], Burst] = {}
         deadline = self._clock.monotonic() + ACTIVITY_PAGE_SECONDS_MAX
         wanted = wanted._replace(since_us=wanted.since_us or 0)

@@ -1,4 +1,4 @@
-"""Lists, undeletes and discards the deleted buckets that the default history keeps."""
+"""Lists, undeletes and erases deleted buckets, which the store-wide history setting retains."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -10,7 +10,7 @@ from gateway.metadata.buckets.buckets import bucket_record_writes, decode_bucket
 from gateway.metadata.buckets.default_history import (
     build_discard_history_writes,
     rename_history_head_txn,
-    with_history_changed,
+    with_history_settings,
 )
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
@@ -114,9 +114,11 @@ class DeletedBucketService:
                 decode_bucket_entry(kv.key.removeprefix(keys.BUCKETS).decode(), kv)
                 for kv in page.kvs
             ]
-            kept = [entry for entry in found if entry.recorded_history]
+            kept = [entry for entry in found if entry.history_settings]
             wanted = [history_keys.head_key(entry.bucket_id) for entry in kept]
-            views = tuple(map(_view, kept, await metastore.get_many(wanted) if wanted else ()))
+            views = tuple(
+                map(_bucket_view, kept, await metastore.get_many(wanted) if wanted else ())
+            )
         following = found[-1].name if page.more else None
         return DeletedBucketPage(views, following, self._clock.now_ns() // 1000)
 
@@ -126,7 +128,7 @@ class DeletedBucketService:
             entry = await self._metadata.bucket_history.find_bucket(bytes.fromhex(bucket_id))
         except NoSuchBucket:
             entry = None
-        if entry is None or not keys.is_deleted_bucket(entry.name) or not entry.recorded_history:
+        if entry is None or not keys.is_deleted_bucket(entry.name) or not entry.history_settings:
             message = (
                 f"There is no deleted bucket with the ID {bucket_id}. It may have been undeleted or"
                 " discarded, or have expired."
@@ -166,7 +168,7 @@ class DeletedBucketService:
             elif time_us > max(now_us, require_history(entry).deleted_us):
                 raise invalid_input("The time to rewind to is in the future.", "future_time")
             record = await self._commit_undelete(entry, name, request, now_us)
-        renamed = _with_name(entry, name)
+        renamed = _renamed_record(entry, name)
         had = [each for each in _RISKY_SETTINGS if getattr(entry.record, each)]
         return UndeletedBucket(
             bucket=name,
@@ -225,8 +227,8 @@ class DeletedBucketService:
         )  # while it is unchanged, `time_us` has not expired
         renaming = rename_history_head_txn(bucket_id, head, name)
         started_us = max(now_us, old.generation_started_us + 1)
-        record = with_history_changed(
-            _with_name(entry, name),
+        record = with_history_settings(
+            _renamed_record(entry, name),
             deleted_us=0,
             deleted_by="",
             generation=old.generation + 1,
@@ -269,7 +271,7 @@ class DeletedBucketService:
         ), record
 
     async def discard(self, bucket_id: str) -> None:
-        """Give up a deleted bucket and its snapshots. The keeper then frees what it holds."""
+        """Permanently erase a deleted bucket and its snapshots. The keeper frees the space."""
         history = self._metadata.bucket_history
         with as_admin_errors():
             entry = await self._read(bucket_id)
@@ -286,16 +288,16 @@ class DeletedBucketService:
                 current = await history.find_bucket(entry.bucket_id)
             except NoSuchBucket:  # the keeper has freed it already
                 return
-            if current.recorded_history:
+            if current.history_settings:
                 raise BucketBusy(keys.name_before_deletion(entry.name))
 
 
-def _with_name(entry: BucketEntry, name: str) -> BucketRecord:
-    """Return a deleted bucket's record as it comes back under `name`."""
+def _renamed_record(entry: BucketEntry, name: str) -> BucketRecord:
+    """Return the record that a deleted bucket will have once it is undeleted as `name`."""
     if name == keys.name_before_deletion(entry.name):
         return entry.record
     record = without_name_bound_settings(entry.record)
-    return with_history_changed(record, renamed_generation=require_history(entry).generation + 1)
+    return with_history_settings(record, renamed_generation=require_history(entry).generation + 1)
 
 
 def _validate_name(name: str, entry: BucketEntry) -> None:
@@ -308,7 +310,7 @@ def _validate_name(name: str, entry: BucketEntry) -> None:
         raise invalid_input(message, "invalid_bucket_name")
 
 
-def _view(entry: BucketEntry, head: KeyValue | None) -> DeletedBucketView:
+def _bucket_view(entry: BucketEntry, head: KeyValue | None) -> DeletedBucketView:
     history = require_history(entry)
     return DeletedBucketView(
         id=entry.bucket_id.hex(),

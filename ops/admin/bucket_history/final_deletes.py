@@ -10,14 +10,14 @@ from gateway.metadata.entries import BucketEntry
 from gateway.metadata.history_format.history_records import Change, ChangeKind
 
 DELETE_GAP_US_MAX: Final = 3600 * 1_000_000
-"""How far to look for more deletes before the earliest one that was found."""
+"""The longest pause between deletes that still count as part of the same emptying of a bucket."""
 EMPTYING_MARGIN_US: Final = 60 * 1_000_000
-"""Deletes this shortly before a bucket was emptied are undone too, even if writes followed."""
+"""Undelete also undoes deletes up to this long before a bucket's emptying, despite later writes."""
 CHANGES_PER_STEP = 1000
 _REMEMBERED_KEYS_MAX: Final = 100_000
 
 
-class FinalDeletes(NamedTuple):
+class EmptyingDeletes(NamedTuple):
     """When the emptying of a bucket began, and whether anything was written after that.
 
     `earlier_deletes` counts the deletes in the `DELETE_GAP_US_MAX` before `start_us`, except those
@@ -29,8 +29,8 @@ class FinalDeletes(NamedTuple):
     earlier_deletes: int = 0
 
 
-async def find_final_deletes(changes: BucketChanges, entry: BucketEntry) -> FinalDeletes | None:
-    """Follow the changes back for as long as some requester deleted more than it created.
+async def find_final_deletes(changes: BucketChanges, entry: BucketEntry) -> EmptyingDeletes | None:
+    """Find when a bucket's emptying began, going back while a requester's deletes exceed creates.
 
     A few writes between the deletes therefore do not end the search, and a client that keeps
     creating and deleting temporary objects does not prolong it. A rewind counts as a write,
@@ -56,9 +56,9 @@ async def find_final_deletes(changes: BucketChanges, entry: BucketEntry) -> Fina
         elif change.kind is ChangeKind.DELETE or not change.is_delete_marker:
             created[change.requester] -= 1
         if found is None:
-            found, began_us = FinalDeletes(change.time_us, has_writes), change.time_us
+            found, began_us = EmptyingDeletes(change.time_us, has_writes), change.time_us
         elif began_us - change.time_us <= EMPTYING_MARGIN_US:
-            found = FinalDeletes(min(found.start_us, change.time_us), has_writes)
+            found = EmptyingDeletes(min(found.start_us, change.time_us), has_writes)
         elif hash(change.key) not in rewritten:
             found = found._replace(earlier_deletes=found.earlier_deletes + 1)
     return found

@@ -152,13 +152,13 @@ class RewindView:
     """Whether a wrong clock has dated changes, so that `time_us` may select the wrong state."""
 
     @property
-    def undo_by(self) -> str:
-        """The requester filter for undoing this rewind, keeping others' changes if it did."""
+    def undo_requester(self) -> str:
+        """The `by` filter to undo this rewind: only writes by rewinds, or "" if it had no `by`."""
         return requesters.REWIND if self.by else ""
 
     @property
     def is_complete(self) -> bool:
-        """Whether everything was restored, apart from what the rewind is meant to leave alone."""
+        """Whether the rewind restored everything except what it skips by design."""
         totals = self.totals
         return self.state == "done" and not (
             totals.failed

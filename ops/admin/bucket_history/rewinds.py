@@ -28,8 +28,8 @@ from gateway.metadata.history_format.rewind_records import (
     RewindPosition,
     RewindRecord,
     RewindScope,
+    RewindSettingsResult,
     RewindStage,
-    SettingsOutcome,
     ended_rewind_key,
     running_rewind_key,
     running_rewind_writes,
@@ -89,7 +89,7 @@ async def plan_rewind(
     request: RewindRequest,
 ) -> tuple[RewindScope, SettingsPlan]:
     """Return the scope of a rewind to `point` (at `time_us`), and its plan for bucket settings."""
-    settings = SettingsPlan(destination.record, SettingsOutcome(), ())
+    settings = SettingsPlan(destination.record, RewindSettingsResult(), ())
     if not request.into:
         by = set(request.by.split())
         settings = await plan_settings(
@@ -124,7 +124,7 @@ class RewindService:
         with as_admin_errors():
             attempts = self._metadata.transactions.attempts(BucketBusy(bucket))
             while await attempts.next():
-                target = await self._resolve(bucket, request)
+                target = await self._resolve_request(bucket, request)
                 key = running_rewind_key(target.source.bucket_id)
                 (running,) = await self._metadata.metastore.get_many([key])
                 if running is not None:
@@ -145,7 +145,7 @@ class RewindService:
             has_future_dates=target.has_future_dates,
         )
         compares = (*target.compares, absent(key))
-        history = target.destination.recorded_history
+        history = target.destination.history_settings
         if history is None:
             txn = Txn(compares, running_rewind_writes(rewind))
             if not (await self._metadata.transactions.run(txn)).succeeded:
@@ -170,7 +170,7 @@ class RewindService:
         )
         return rewind
 
-    async def _resolve(self, bucket: str, request: RewindRequest) -> _ResolvedRewind:
+    async def _resolve_request(self, bucket: str, request: RewindRequest) -> _ResolvedRewind:
         _check_request(bucket, request)
         buckets, history = self._metadata.buckets, self._metadata.bucket_history
         source = destination = await buckets.read_unchecked(bucket)
@@ -218,14 +218,14 @@ class RewindService:
             ),
         )
         has_future_dates = not request.snapshot and expiry_rules.has_future_dates(
-            decode_head(head), source.recorded_history, self._clock.now_ns() // 1000
+            decode_head(head), source.history_settings, self._clock.now_ns() // 1000
         )
         return _ResolvedRewind(scope, source, destination, compares, settings, has_future_dates)
 
     async def preview(self, bucket: str, request: RewindRequest, after: str) -> RewindPreview:
         """Return a page of the changes that a rewind would make now."""
         with as_admin_errors():
-            scope, source, destination, _, settings, has_future_dates = await self._resolve(
+            scope, source, destination, _, settings, has_future_dates = await self._resolve_request(
                 bucket, request
             )
             if scope.with_settings:
@@ -340,7 +340,7 @@ def _totals(counts: RewindCounts) -> RewindTotals:
     return RewindTotals(**msgspec.structs.asdict(counts))
 
 
-def _settings_view(outcome: SettingsOutcome) -> RewindSettings:
+def _settings_view(outcome: RewindSettingsResult) -> RewindSettings:
     return RewindSettings(**msgspec.structs.asdict(outcome))
 
 

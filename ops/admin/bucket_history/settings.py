@@ -17,7 +17,7 @@ from ops.admin.bucket_history.models import (
     datetime_of,
 )
 from ops.admin.errors import AdminError, unavailable
-from ops.admin.feature_support import require_support
+from ops.admin.feature_support import require_feature
 from ops.build import Feature
 from ops.errors import OperationFailed
 from ops.keeper.bucket_history.purge import purge_key
@@ -36,12 +36,12 @@ class BucketHistoryService:
 
     async def history(self, bucket: str) -> BucketHistoryView:
         with as_admin_errors():
-            return await self._view(await self._metadata.buckets.read_unchecked(bucket))
+            return await self._history_view(await self._metadata.buckets.read_unchecked(bucket))
 
-    async def _view(self, entry: BucketEntry) -> BucketHistoryView:
+    async def _history_view(self, entry: BucketEntry) -> BucketHistoryView:
         (found,) = await self._metadata.metastore.get_many([history_keys.head_key(entry.bucket_id)])
         head = decode_head(found)
-        settings, now_us = entry.recorded_history, self._clients.clock.now_ns() // 1000
+        settings, now_us = entry.history_settings, self._clients.clock.now_ns() // 1000
         earliest_us = None
         if settings is not None:
             window_start_us = self._clients.clock.cutoff_us(settings.keep_seconds)
@@ -58,39 +58,39 @@ class BucketHistoryService:
         )
 
     async def set_keep(self, bucket: str, keep_seconds: int, *, discard: bool) -> BucketHistoryView:
-        """Set how long history is kept, where 0 turns it off. Losing any requires `discard`."""
+        """Set the history's retention (0 is off). A change that deletes history needs `discard`."""
         with as_admin_errors():
             entry = await self._metadata.buckets.read_unchecked(bucket)
-            before = await self._view(entry)
+            before = await self._history_view(entry)
             if keep_seconds and not before.keep_seconds:
-                await self._shut_out_earlier_releases()
+                await self._block_older_releases()
             elif before.keep_seconds and not keep_seconds:
-                await self._prepare_turning_off(entry, before, discard=discard)
+                await self._prepare_to_disable(entry, before, discard=discard)
             elif not discard and (loss := _describe_shortening(before, keep_seconds)):
                 snapshots = await self._describe_snapshots(entry)
                 raise _history_loss_error(bucket, f"{loss} {snapshots}")
             entry = await self._metadata.bucket_history.set_keep(bucket, keep_seconds)
-            return await self._view(entry)
+            return await self._history_view(entry)
 
     async def prepare_default_history(self) -> None:
-        """Prepare the store for a default history. Raises AdminError during an upgrade."""
+        """Prepare to enable history for all new buckets. Raises AdminError during an upgrade."""
         if not (await read_store_settings(self._metadata)).default_keep_seconds:
-            await require_support(self._clients, Feature.DEFAULT_HISTORY, "a default history")
-        await self._shut_out_earlier_releases()
+            await require_feature(self._clients, Feature.DEFAULT_HISTORY, "a default history")
+        await self._block_older_releases()
 
-    async def _shut_out_earlier_releases(self) -> None:
-        """Check that no earlier release is running, and keep any from starting again."""
+    async def _block_older_releases(self) -> None:
+        """Check that no process runs an older Ostraka release, and block those from starting."""
         topology = self._clients.topology
         if topology.map.allows_bucket_history:
             return
-        await require_support(self._clients, Feature.BUCKET_HISTORY, "bucket history")
+        await require_feature(self._clients, Feature.BUCKET_HISTORY, "bucket history")
         try:
             await MapStore(self._clients.metastore).allow_bucket_history()
         except OperationFailed as error:
             raise unavailable(error) from error
         await topology.refresh()
 
-    async def _prepare_turning_off(
+    async def _prepare_to_disable(
         self, entry: BucketEntry, before: BucketHistoryView, *, discard: bool
     ) -> None:
         """Check that history may be turned off, and delete the snapshots that rewinds created."""

@@ -1,4 +1,4 @@
-"""Applies the option `--default-keep` when a process with an admin port starts."""
+"""Applies `--default-keep`, the history retention of new buckets, when an admin process starts."""
 
 import asyncio
 import logging
@@ -16,7 +16,7 @@ RETRY_SECONDS = 5.0
 log = logging.getLogger("ostraka.admin")
 
 
-class DefaultKeepOption:
+class DefaultRetentionOption:
     """Applies `--default-keep` to the store, if its value has changed since it was last applied.
 
     A restart with the same option therefore keeps what an administrator has set since.
@@ -30,7 +30,7 @@ class DefaultKeepOption:
         self._last_error = ""
 
     async def start(self) -> None:
-        """Apply the option now, or else in the background, such as after a rolling upgrade."""
+        """Apply `--default-keep`. If that fails, as during an upgrade, retry in the background."""
         if not await self._try_apply():
             self._retrying = asyncio.create_task(self._retry())
 

@@ -81,8 +81,8 @@ def replacement_timeout_error(reason: str) -> DriveReplacementError:
     )
 
 
-def slot_of(store: StoreDirectory, path: Path) -> Slot:
-    """Return the slot of the store's drive at this path. Raises DriveReplacementError."""
+def drive_slot_at(store: StoreDirectory, path: Path) -> Slot:
+    """Return the cluster map's number for the drive at this path. Raises DriveReplacementError."""
     wanted = os.path.realpath(path)
     for drive in store.drives:
         if os.path.realpath(drive.path) != wanted:
@@ -182,7 +182,7 @@ def _is_writable_by(path: Path, owner: Owner) -> bool:
 
 
 def _write_identity(path: Path, dead: DeadDrive) -> DriveIdentity:
-    """Give the drive to the store's user, and write its identity file durably."""
+    """Make the store's user the owner of the drive, and write its identity file durably."""
     if path.stat().st_uid != dead.owner.user and os.geteuid() != dead.owner.user:
         os.chown(path, *dead.owner)
     files = OsFileLayer() if os.geteuid() == dead.owner.user else _OwnerSettingFileOps(dead.owner)

@@ -13,8 +13,8 @@ from placement.map_changes import MapChangeError, add_drives, drain, remove, rep
 from placement.membership.records import DriveRecord
 from storage_node.interface import READABLE, DriveCondition
 
-Records = Mapping[DriveId, DriveRecord]
-Edit = Callable[[ClusterMap, Sequence[DriveView], Records], ClusterMap]
+DriveRecords = Mapping[DriveId, DriveRecord]
+Edit = Callable[[ClusterMap, Sequence[DriveView], DriveRecords], ClusterMap]
 """A function that computes the next cluster map from the current map, all drives and their records.
 
 It raises MapChangeError to reject the change.
@@ -22,14 +22,14 @@ It raises MapChangeError to reject the change.
 _READABLE_CONDITIONS: Final = frozenset(condition.value for condition in READABLE)
 
 
-def online_drives(records: Records) -> set[DriveId]:
+def online_drives(records: DriveRecords) -> set[DriveId]:
     return {drive for drive, record in records.items() if record.condition in USABLE_CONDITIONS}
 
 
 def plan_add(names: Sequence[str]) -> Edit:
     """Return an edit that adds these registered drives, or all new drives if `names` is empty."""
 
-    def edit(current: ClusterMap, drives: Sequence[DriveView], records: Records) -> ClusterMap:
+    def edit(current: ClusterMap, drives: Sequence[DriveView], records: DriveRecords) -> ClusterMap:
         online = online_drives(records)
         if names:
             return add_drives(current, _find_records(drives, records, names), online=online)
@@ -49,7 +49,7 @@ def plan_drain(names: Sequence[str]) -> Edit:
 def plan_remove(names: Sequence[str]) -> Edit:
     """Return an edit that removes these drives from the map, provided that they are empty."""
 
-    def edit(current: ClusterMap, drives: Sequence[DriveView], _: Records) -> ClusterMap:
+    def edit(current: ClusterMap, drives: Sequence[DriveView], _: DriveRecords) -> ClusterMap:
         selected = find_drives(drives, names)
         for drive in selected:
             require_empty(drive)
@@ -59,9 +59,9 @@ def plan_remove(names: Sequence[str]) -> Edit:
 
 
 def plan_replace(old_name: str, new_name: str) -> Edit:
-    """Return an edit that gives the old drive's slot to a new, registered drive."""
+    """Return a cluster map edit that puts a new, registered drive in the old drive's position."""
 
-    def edit(current: ClusterMap, drives: Sequence[DriveView], records: Records) -> ClusterMap:
+    def edit(current: ClusterMap, drives: Sequence[DriveView], records: DriveRecords) -> ClusterMap:
         (old,) = find_drives(drives, [old_name])
         (record,) = _find_records(drives, records, [new_name])
         return replace(current, old.drive, record)
@@ -69,7 +69,9 @@ def plan_replace(old_name: str, new_name: str) -> Edit:
     return edit
 
 
-def reweight_by_size(current: ClusterMap, drives: Sequence[DriveView], _: Records) -> ClusterMap:
+def reweight_by_size(
+    current: ClusterMap, drives: Sequence[DriveView], _: DriveRecords
+) -> ClusterMap:
     """Return the map with all drives weighted by their current size."""
     return reweight(
         current, {d.drive: d.capacity_bytes for d in drives if d.condition in USABLE_CONDITIONS}
@@ -144,7 +146,7 @@ def error_with_blocking_drives(
 
 
 def _find_records(
-    drives: Sequence[DriveView], records: Records, names: Sequence[str]
+    drives: Sequence[DriveView], records: DriveRecords, names: Sequence[str]
 ) -> list[DriveRecord]:
     selected = find_drives(drives, names)
     for drive in selected:

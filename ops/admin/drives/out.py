@@ -31,7 +31,7 @@ def find_lost_drives(drives: Sequence[DriveView], names: Sequence[str]) -> list[
 
 
 def map_with_drives_out(current: ClusterMap, lost: Collection[DriveId]) -> ClusterMap:
-    """Return the map in which the lost drives are out, so that their shards are rebuilt elsewhere.
+    """Return the map with the `lost` drives retired, so that their shards are rebuilt elsewhere.
 
     The map is unchanged if they are all out already. Raises MapChangeError.
     """

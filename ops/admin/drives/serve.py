@@ -19,10 +19,10 @@ from gateway.metadata.snapshots import SnapshotState
 from ops.admin.drives.adoption import (
     DeadDrive,
     DriveReplacementError,
+    drive_slot_at,
     owner_of_store,
     prepare_replacement_drive,
     recreate_directory,
-    slot_of,
 )
 from ops.admin.drives.models import DriveChange
 from ops.admin.drives.plans import MapChangePlan
@@ -92,7 +92,7 @@ class ServeDriveService(DriveService):
     async def _add_or_reactivate_drive(
         self, names: Sequence[str], drives: Sequence[DriveView], *, dry_run: bool
     ) -> MapChangePlan:
-        """Add a new drive, or put a draining or out drive back into use."""
+        """Add a new drive, or put a draining or retired ("out") drive back into use."""
         if len(names) != 1:
             remedy = "name one drive by the directory where it is mounted"
             if not names:
@@ -128,7 +128,7 @@ class ServeDriveService(DriveService):
     async def _remove(
         self, request: DriveChange, drives: Sequence[DriveView], *, dry_run: bool
     ) -> MapChangePlan:
-        """Run a cluster's safety checks, then record the removal in the store's list of drives."""
+        """Check that removing the drives is safe, then record it in the store's list of drives."""
         selected = find_drives(drives, request.drives)
         plan = await super()._apply_drive_change(request, drives, dry_run=True)
         is_draining = any(drive.state == DriveState.DRAINING.value for drive in selected)
@@ -204,7 +204,9 @@ class ServeDriveService(DriveService):
     def _prepare_replacement_drive(self, old: DriveView, *, no_mount: bool) -> None:
         path, store = Path(old.path), load_directory(self._directory)
         owner = owner_of_store(store.path)
-        dead = DeadDrive(old.drive, slot_of(store, path), old.condition, store.cluster_id, owner)
+        dead = DeadDrive(
+            old.drive, drive_slot_at(store, path), old.condition, store.cluster_id, owner
+        )
         prepare_replacement_drive(path, dead, no_mount=no_mount)
         # Loading and writing the list clears the mark of a drive that was declared out.
         write_marker(load_directory(self._directory))

@@ -48,7 +48,7 @@ ESTIMATED_BYTES_PER_SECOND: Final = 50 * 10**6
 
 
 class _CachedMapLayout(NamedTuple):
-    """The values that are cached for a map, because computing them visits every partition."""
+    """A cluster map's cached shard distribution and warnings, which are slow to compute."""
 
     map: ClusterMap
     shares: dict[DriveId, float]
@@ -113,7 +113,7 @@ class DriveService:
         return result
 
     async def edit_map(self, edit: edits.Edit, *, dry_run: bool) -> ChangeResult:
-        """Apply any edit to the cluster map, with the free space check of a drive change."""
+        """Apply an edit to the cluster map, after checking that the moved shards will fit."""
         drives = await self._read_drive_views()
         plan = await self._apply_map_edit(edit, drives, dry_run=dry_run)
         return await self._build_change_result(plan, drives, done=not dry_run)

@@ -22,7 +22,7 @@ from storage_node.interface import ShardId, ShardInfo
 
 SAMPLED_DRIVES = 16
 SAMPLED_SHARDS = 256
-"""The sample size for each drive. Listing a shard reads its envelope, which is one seek."""
+"""The number of shards sampled on each drive. Each costs one disk seek."""
 TIMEOUT_SECONDS = 10.0
 
 log = logging.getLogger("ostraka.admin")

@@ -1,1 +1,1 @@
-"""Moves a cluster's records from etcd to PostgreSQL. The active metadata writer does the work."""
+"""Moves a cluster's metadata from etcd to PostgreSQL. The active metadata writer does the work."""

@@ -1,4 +1,4 @@
-"""Requests, watches and cancels a move for `ostraka admin metadata move`."""
+"""Starts, watches and cancels the metadata move to PostgreSQL (`ostraka admin metadata move`)."""
 
 from collections.abc import Callable
 
@@ -17,7 +17,7 @@ _NO_WRITER_MESSAGE = "no running keeper has a database: restart the keepers with
 
 
 async def start_move(membership: Metastore, randomness: Randomness) -> MoveProgress:
-    """Request the move unless that was done, and return its progress. Raises OperationFailed."""
+    """Request the move to PostgreSQL if needed. Return its progress, or raise OperationFailed."""
     if (await read_progress(membership)).step == "none":
         if obstacle := describe_obstacle(await read_writer_reports(membership)):
             raise OperationFailed(obstacle)
@@ -28,7 +28,7 @@ async def start_move(membership: Metastore, randomness: Randomness) -> MoveProgr
 async def wait_for_move(
     membership: Metastore, clock: Clock, report: Callable[[MoveProgress], None]
 ) -> MoveProgress:
-    """Report the progress until the move is done. Raises OperationFailed if it is canceled."""
+    """Report progress until the metadata is in PostgreSQL. Raises OperationFailed if canceled."""
     progress = MoveProgress(step="requested")
     while True:
         try:
@@ -53,7 +53,7 @@ async def stop_move(membership: Metastore) -> MoveProgress:
 
 
 def describe_obstacle(reports: list[WriterReport]) -> str:
-    """Return why no metadata writer can do the move, or "" if one can."""
+    """Return why no keeper can move the metadata to PostgreSQL, or "" if one can."""
     if not reports:
         return _NO_WRITER_MESSAGE
     if all(report.problem for report in reports):
@@ -62,7 +62,7 @@ def describe_obstacle(reports: list[WriterReport]) -> str:
 
 
 async def observe_move(membership: Metastore) -> MoveProgress:
-    """Return the move's progress. If the metadata writers cannot continue it, include why."""
+    """Return the progress of the metadata move to PostgreSQL, with the reason if it is blocked."""
     progress = await read_progress(membership)
     if progress.step in ("none", "done"):
         return progress

@@ -1,4 +1,4 @@
-"""Copies the records from etcd to the database while they change, and compares both sides.
+"""Copies the metadata from etcd to PostgreSQL while it changes, and compares both sides.
 
 After every write, the database holds exactly what etcd held at the saved revision, for all keys
 below the saved position. A step applies etcd's newest changes to those keys, and then copies or
@@ -23,19 +23,19 @@ from placement.metastore.postgres.loading import DatabaseLoader
 
 PAGE_KEYS = 1000
 _LEASE_SECONDS = max(READ_LEASE_SECONDS, COPY_LEASE_SECONDS)
-"""The length of every moved lease. A longer lease only delays the collection of some garbage."""
+"""The TTL of every lease copied from etcd. A longer TTL only delays some garbage collection."""
 
 
 class CopyDiffers(PlacementError):
-    """The database does not hold what etcd holds."""
+    """The metadata that was copied to PostgreSQL differs from the original in etcd."""
 
 
 class WrongDatabase(PlacementError):
-    """The database does not hold this cluster's current records."""
+    """The PostgreSQL database does not hold this cluster's current metadata."""
 
 
 class CopyState(msgspec.Struct, frozen=True, kw_only=True):
-    """The progress that the database stores with each write."""
+    """The progress of copying the metadata from etcd, saved in PostgreSQL with each write."""
 
     move_id: bytes
     owner: bytes
@@ -51,7 +51,7 @@ class CopyState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RecordCopy:
-    """One attempt to bring the copy up to date.
+    """One attempt to bring PostgreSQL's copy of the metadata up to date with etcd.
 
     Methods raise MetastoreUnavailable, and RevisionCompacted if the copy must be restarted.
     """
@@ -69,7 +69,7 @@ class RecordCopy:
         self._changes: ChangeBuffer | None = None
 
     async def resume(self, *, verify_again: bool) -> None:
-        """Continue the saved copy if it belongs to this move, and otherwise start a new one."""
+        """Continue copying if PostgreSQL's saved progress has this move's id, or else restart."""
         saved = await self._loader.open()
         state = msgspec.msgpack.decode(saved, type=CopyState) if saved else None
         if state is None or state.move_id != self.state.move_id:
@@ -140,7 +140,7 @@ class RecordCopy:
             await self._verify_page()
 
     async def complete(self) -> None:
-        """Declare the copy final at its revision."""
+        """Record in PostgreSQL that the copy of etcd's metadata is final."""
         state = msgspec.structs.replace(self.state, is_complete=True)
         await self._loader.finish(msgspec.msgpack.encode(state), _LEASE_SECONDS)
         self.state = state

@@ -1,4 +1,4 @@
-"""Marks etcd so that earlier releases stop after the move, and deletes its old records."""
+"""Stops old releases from using etcd after the move to PostgreSQL, and deletes etcd's copy."""
 
 import logging
 import math
@@ -22,20 +22,20 @@ POINTER_TO_UNREADABLE_MAP = Put(
 DELETION_HOLD = Put(
     keys.METADATA_REBUILT, encode(MetadataRebuiltRecord(running=False, incarnation=0))
 )
-"""Keeps a keeper of an earlier release, which was cut off during the move and now finds no records,
-from deleting all shards as orphans."""
+"""An etcd write that suspends shard deletion. Without it, a keeper of an earlier release that
+missed the move to PostgreSQL would find no metadata, and delete all shards as orphans."""
 
 CHECK_INTERVAL_SECONDS = 2.0
 DELETE_AFTER_SECONDS = 30.0
-"""How long the moved records stay in etcd, so old keepers see `DELETION_HOLD` first."""
+"""How long moved metadata stays in etcd, so that old keepers first learn not to delete shards."""
 log = logging.getLogger("ostraka.metadata")
 
 
 async def maintain_etcd_after_move(etcd: Metastore, clock: Clock) -> None:
-    """Delete the moved records from etcd, and check its marks. Run this beside the serving writer.
+    """Delete the moved metadata from etcd, and keep checking that etcd points to PostgreSQL.
 
-    Raises MetastoreUnavailable if etcd was replaced by one without the marks. The writer must then
-    take over the records again.
+    Run this beside the active metadata writer. Raises MetastoreUnavailable if etcd was replaced by
+    one that does not know of the move. The writer must then call `take_over_records` again.
     """
     delete_at = clock.monotonic() + DELETE_AFTER_SECONDS
     while True:

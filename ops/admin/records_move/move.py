@@ -1,4 +1,4 @@
-"""Carries out a requested move: copy, compare, announce, switch, and apply the last changes."""
+"""Moves the metadata to PostgreSQL: copy, compare, announce, switch, and apply the last changes."""
 
 import logging
 import math
@@ -14,7 +14,7 @@ from placement.errors import RevisionCompacted
 from placement.membership.location import (
     LOCATION_TTL_SECONDS,
     Location,
-    LocationRecord,
+    MetadataMoveRecord,
     MovePhase,
     read_location,
 )
@@ -45,11 +45,11 @@ FindBlocker = Callable[[], Awaitable[str]]
 
 
 class MoveChanged(Exception):
-    """The move was canceled, or another keeper has advanced it."""
+    """The metadata move was canceled, or another keeper has advanced it to a later phase."""
 
 
 class Move:
-    """One attempt to move the records from etcd to PostgreSQL, from the phase in `location`."""
+    """One attempt to move the metadata from etcd to PostgreSQL, from the phase in `location`."""
 
     def __init__(
         self,
@@ -73,14 +73,14 @@ class Move:
         self._published: MoveProgress | None = None
 
     async def run(self) -> int:
-        """Return the revision of etcd whose records the database holds after the switch.
+        """Move the metadata to PostgreSQL, and return the last etcd revision that was copied.
 
         Raises MoveChanged, CopyDiffers and MetastoreUnavailable.
         """
         copy = self._copy
         try:
             if self._record.phase is MovePhase.ANNOUNCED:  # spare the clients their extra reads
-                await self._enter(MovePhase.REQUESTED)
+                await self._enter_phase(MovePhase.REQUESTED)
             # etcd may have been restored since the last attempt, with other changes at the same
             # revisions.
             await copy.resume(verify_again=self._record.phase is not MovePhase.SWITCHED)
@@ -102,7 +102,7 @@ class Move:
             await self._step()
         if self._record.phase is not MovePhase.SWITCHED:
             await self._wait_until_unblocked()
-            await self._enter(MovePhase.ANNOUNCED)
+            await self._enter_phase(MovePhase.ANNOUNCED)
             await self._copy_changes_for(LOCATION_TTL_SECONDS * _CLOCK_DRIFT_MARGIN)
             await self._switch_to_database()
         await self._copy_changes_up_to(self._revision)
@@ -123,7 +123,7 @@ class Move:
             await self._copy_changes_up_to(found.revision)
             if self._clock.monotonic() - began <= _LAG_SECONDS_MAX:
                 pointer = found.kvs[0] if found.kvs else None
-                await self._replace_record(
+                await self._save_location(
                     msgspec.structs.replace(
                         self._record, phase=MovePhase.SWITCHED, map_pointer=pointer
                     ),
@@ -136,11 +136,14 @@ class Move:
                 )
         self._copy.expect_switch(self._record.map_pointer)
 
-    async def _enter(self, phase: MovePhase) -> None:
-        await self._replace_record(msgspec.structs.replace(self._record, phase=phase))
+    async def _enter_phase(self, phase: MovePhase) -> None:
+        await self._save_location(msgspec.structs.replace(self._record, phase=phase))
 
-    async def _replace_record(
-        self, record: LocationRecord, compares: tuple[Compare, ...] = (), puts: tuple[Put, ...] = ()
+    async def _save_location(
+        self,
+        record: MetadataMoveRecord,
+        compares: tuple[Compare, ...] = (),
+        puts: tuple[Put, ...] = (),
     ) -> None:
         """Store the record of where the metadata is. Raises MoveChanged if a comparison fails."""
         unchanged = key_unchanged_condition(METADATA_LOCATION_KEY, self._revision)
@@ -150,9 +153,9 @@ class Move:
         if result.succeeded:
             self._record, self._revision = record, result.revision
         else:
-            await self._require_unchanged()
+            await self._require_same_location()
 
-    async def _require_unchanged(self) -> None:
+    async def _require_same_location(self) -> None:
         if (await read_location(self._etcd)).revision != self._revision:
             raise MoveChanged
 
@@ -169,7 +172,7 @@ class Move:
         await self._copy.step(idle_seconds)
         if self._clock.monotonic() - self._reported_at >= REPORT_INTERVAL_SECONDS:
             self._reported_at = self._clock.monotonic()
-            await self._require_unchanged()
+            await self._require_same_location()
             await self._publish_progress()
 
     async def _publish_progress(self) -> None:

@@ -1,4 +1,4 @@
-"""The progress of a move, which the metadata writer publishes in etcd."""
+"""The progress of the metadata move to PostgreSQL, which the metadata writer publishes in etcd."""
 
 from typing import Literal
 
@@ -13,7 +13,7 @@ Step = Literal["none", "requested", "copying", "verifying", "waiting", "switchin
 
 
 class MoveProgress(msgspec.Struct, frozen=True, kw_only=True):
-    """The step that a move has reached. `reason` says why it does not continue.
+    """The step that the metadata move to PostgreSQL has reached. `reason` says what blocks it.
 
     `copied` and `verified` count the records that were read in each pass. They differ if clients
     write during the move.
@@ -36,7 +36,7 @@ async def publish_progress(membership: Metastore, move_id: bytes, progress: Move
 
 
 async def read_progress(membership: Metastore) -> MoveProgress:
-    """Return the progress of the cluster's move. Raises MetastoreUnavailable."""
+    """Return the progress of the metadata move to PostgreSQL. Raises MetastoreUnavailable."""
     record = (await read_location(membership)).record
     if record is None:
         return MoveProgress(step="none")

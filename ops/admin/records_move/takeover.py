@@ -1,11 +1,11 @@
-"""Makes sure that the database has the records before the elected metadata writer serves."""
+"""Ensures that PostgreSQL holds the metadata before the elected metadata writer starts serving."""
 
 import logging
 from functools import partial
 
 from gateway.metadata import keys
 from ops.admin.errors import AdminError
-from ops.admin.feature_support import require_support
+from ops.admin.feature_support import require_feature
 from ops.admin.records_move.copying import WrongDatabase
 from ops.admin.records_move.etcd_marks import (
     DELETION_HOLD,
@@ -16,13 +16,13 @@ from ops.admin.records_move.move import FindBlocker, Move, MoveChanged
 from ops.build import Feature
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
-from ops.rebuild.empty_database import read_requested_records
+from ops.rebuild.empty_database import read_seed_records
 from ops.store.database_records import has_buckets
 from ops.store.metadata_age import read_metadata_state
 from ops.store.session import cluster_session
 from placement.membership.location import (
     Location,
-    LocationRecord,
+    MetadataMoveRecord,
     MovePhase,
     read_location,
     request_move,
@@ -60,7 +60,7 @@ async def take_over_records(
     randomness: Randomness,
     find_blocker: FindBlocker | None = None,
 ) -> None:
-    """Return once the prepared database is started and etcd names it as the place of the records.
+    """Wait until the prepared database is started and etcd names it as the metadata store.
 
     Until then, wait for a move to be requested and carry it out, which can take hours. A cluster
     without buckets needs no request. This can be cancelled at any point. Raises PlacementError and
@@ -73,7 +73,7 @@ async def take_over_records(
         if location.phase is MovePhase.MOVED:
             await _start_for_rebuild(etcd, loader, database)
         elif location.record is None:
-            await _wait_for_request(etcd, clock, randomness)
+            await _wait_for_move_request(etcd, clock, randomness)
         else:
             try:
                 revision = await Move(etcd, loader, location, find_blocker, clock, randomness).run()
@@ -93,7 +93,7 @@ async def _start_for_rebuild(
     etcd: Metastore, loader: DatabaseLoader, database: PostgresDatabase
 ) -> None:
     """Start an empty database in place of a lost one, but only at a command's request."""
-    first = await read_requested_records(etcd)
+    first = await read_seed_records(etcd)
     if not first:
         raise WrongDatabase(
             f"the cluster's records have moved to PostgreSQL, but {database.address} does not "
@@ -109,7 +109,7 @@ async def _start_for_rebuild(
     log.warning("%s was empty, and is being filled by a rebuild", database.address)
 
 
-async def _wait_for_request(etcd: Metastore, clock: Clock, randomness: Randomness) -> None:
+async def _wait_for_move_request(etcd: Metastore, clock: Clock, randomness: Randomness) -> None:
     while (await read_location(etcd)).record is None:
         # `ostraka admin migrate` writes to etcd directly, and creates the buckets only on its way.
         if not await has_buckets(etcd) and await etcd.get_many([keys.MIGRATION]) == (None,):
@@ -123,7 +123,7 @@ async def _find_outdated_processes(settings: ClusterSettings, etcd: Metastore) -
         return ""  # nothing serves before there is a map
     try:
         async with cluster_session(settings) as clients:
-            await require_support(clients, Feature.POSTGRESQL, "PostgreSQL")
+            await require_feature(clients, Feature.POSTGRESQL, "PostgreSQL")
     except AdminError as error:
         return error.message
     except OperationFailed as error:
@@ -134,7 +134,7 @@ async def _find_outdated_processes(settings: ClusterSettings, etcd: Metastore) -
 async def _require_same_cluster(
     etcd: Metastore, loader: DatabaseLoader, cluster_key: bytes, database: PostgresDatabase
 ) -> ClusterRecord:
-    """Return the database's cluster record, after giving it to an etcd that has no cluster yet.
+    """Return PostgreSQL's cluster record, and copy it to etcd if etcd has no cluster yet.
 
     The first process that finds a new etcd invents a cluster there. It is replaced as long as it
     has no map of its own and no node has joined it.
@@ -162,13 +162,13 @@ async def _mark_moved(
     record: ClusterRecord,
     database: PostgresDatabase,
 ) -> None:
-    """Record in etcd that the started database has the records, unless the location has changed."""
+    """Record in etcd that the metadata is now in PostgreSQL, unless `location` is outdated."""
     if location.phase is not MovePhase.SWITCHED:
-        await _require_outdated_etcd(etcd, record, database)
+        await _reject_stale_database(etcd, record, database)
         log.warning("etcd was lost or restored from before the move; PostgreSQL has the records")
     await loader.open()
     await loader.wait_for_standbys()
-    moved = LocationRecord(
+    moved = MetadataMoveRecord(
         phase=MovePhase.MOVED,
         move_id=location.record.move_id if location.record else b"",
         switch_revision=location.switch_revision or 0,
@@ -187,12 +187,12 @@ async def _mark_moved(
         log.info("the records are now in %s", database.address)
 
 
-async def _require_outdated_etcd(
+async def _reject_stale_database(
     etcd: Metastore, record: ClusterRecord, database: PostgresDatabase
 ) -> None:
-    """Refuse a database that the cluster has left by rebuilding its records in etcd.
+    """Raise WrongDatabase if the metadata was rebuilt in etcd after `database` was last used.
 
-    An etcd that was restored from before the move gets a higher incarnation too, when the nodes
+    An etcd that was restored from before the move gets a higher generation too, when the nodes
     notice it, but it is then marked as being behind the drives.
     """
     state = await read_metadata_state(etcd)

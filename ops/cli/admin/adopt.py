@@ -18,11 +18,11 @@ from ops.admin.drives.adoption import (
     DeadDrive,
     DriveReplacementError,
     Owner,
+    drive_slot_at,
     owner_of,
     owner_of_store,
     prepare_replacement_drive,
     replacement_timeout_error,
-    slot_of,
 )
 from ops.admin.drives.views import DriveView, cluster_drives
 from ops.admin.status import DriveStatus, StatusResponse
@@ -91,7 +91,7 @@ def _adopt_in_store(options: AdminOptions, folder: Path, *, no_mount: bool) -> D
         return next(d for d in drives if os.path.realpath(d.path) == os.path.realpath(folder))
 
     store = load_directory(store_directory)
-    slot = slot_of(store, folder)
+    slot = drive_slot_at(store, folder)
     old = current_status()
     dead = DeadDrive(
         DriveId(bytes.fromhex(old.id)),

@@ -19,8 +19,8 @@ from ops.config.environment import ROOT_ACCESS_KEY, ROOT_ACCESS_KEY_FILE
 from ops.config.process_settings import ClusterSettings, ProcessSettings
 from ops.health.assess import assess
 from ops.health.inputs import HealthInputs, ObservedDatabase
-from ops.runtime.process_metrics import ProcessWatch
-from ops.store.cluster_settings import etcd_options, open_records
+from ops.runtime.process_metrics import ProcessMonitor
+from ops.store.cluster_settings import etcd_options, open_metadata_store
 from ops.store.session import cluster_session
 from placement.errors import MetastoreDenied, MetastoreUnavailable
 from placement.membership.records import CLUSTER
@@ -44,13 +44,13 @@ def read_status(settings: ClusterSettings) -> StatusResponse:
     """Return a cluster's status. Raises OperationFailed if etcd denies access or has no cluster."""
 
     async def work() -> StatusResponse:
-        if outage := await _probe_outage(settings):
+        if outage := await _status_if_down(settings):
             return status_response(outage)
         async with cluster_session(settings) as clients:
             own = ProcessSettings(role="admin", cluster_key=settings.cluster_key, cluster=settings)
             canary = Canary(clients)
             deployment = ClusterDeployment(clients)
-            backend = AdminBackend(own, clients, deployment, ProcessWatch("admin"), canary.result)
+            backend = AdminBackend(own, clients, deployment, ProcessMonitor("admin"), canary.result)
             try:
                 await canary.run_once()
                 return status_response(await backend.status())
@@ -63,17 +63,17 @@ def read_status(settings: ClusterSettings) -> StatusResponse:
 
 def read_status_if_metadata_down(settings: ClusterSettings) -> Status | None:
     """Return the cluster's status if etcd or PostgreSQL is unavailable, and otherwise None."""
-    return run(_probe_outage(settings))
+    return run(_status_if_down(settings))
 
 
-async def _probe_outage(settings: ClusterSettings) -> Status | None:
+async def _status_if_down(settings: ClusterSettings) -> Status | None:
     clock, randomness = SystemClock(), SystemRandomness()
     async with contextlib.AsyncExitStack() as stack:
         etcd = EtcdMetastore(etcd_options(settings), clock=clock, randomness=randomness)
         stack.push_async_callback(etcd.close)
         database = ObservedDatabase()
         if responds := await _wait_for_quorum(etcd, clock):
-            records = open_records(etcd, settings, clock, randomness)
+            records = open_metadata_store(etcd, settings, clock, randomness)
             stack.push_async_callback(records.close)
             observer = DatabaseObserver(etcd, records, clock)
             stack.push_async_callback(observer.close)

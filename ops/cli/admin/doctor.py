@@ -7,7 +7,7 @@ import typer
 
 from ops.admin.doctor import DoctorReport, Finding, health_findings
 from ops.admin.store_time import ClockReport
-from ops.cli.admin.bucket_history.prompts import confirm_loss, local_time_text
+from ops.cli.admin.bucket_history.prompts import confirm_data_loss, local_time_text
 from ops.cli.admin.cluster_status import local_cluster, read_status_if_metadata_down
 from ops.cli.admin.options import AdminOptions, command
 from ops.cli.admin.output import print_json, print_sentence
@@ -71,7 +71,7 @@ def confirm_clock(
     """Declare the clock right after a jump or a shutdown, so that expiry catches up at once."""
     if not yes:
         report = options.get(ClockReport, "/api/v1/clock")
-        confirm_loss(
+        confirm_data_loss(
             f"The clock says {local_time_text(report.clock_us)}. Everything that expires by then"
             " will be deleted or unlocked."
         )

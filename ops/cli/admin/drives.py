@@ -16,7 +16,7 @@ import typer
 from ops.admin.drives.models import ChangeResult, DriveChange, DriveList
 from ops.admin.drives.service import DriveService, movement_notice
 from ops.admin.errors import notice
-from ops.admin.status_details import drive_status_text, space_cells
+from ops.admin.status_details import drive_space_cells, drive_status_text
 from ops.cli.admin.client import URL_DEFAULT
 from ops.cli.admin.cluster_gateway import selected_cluster
 from ops.cli.admin.direct import run_in_cluster
@@ -67,7 +67,7 @@ def list_drives(options: AdminOptions, cluster: ClusterOptions) -> None:
                 *(drive.id[:12], "" if drive.slot is None else drive.slot),
                 *(drive.node, drive.zone, drive.path),
                 drive_status_text(drive.condition, drive.state, is_empty=not drive.shards),
-                *space_cells(drive.condition, drive.free_bytes, drive.capacity_bytes),
+                *drive_space_cells(drive.condition, drive.free_bytes, drive.capacity_bytes),
                 f"{drive.shards:,}" if drive.condition in USABLE_CONDITIONS else "",
             )
             for drive in drives
@@ -244,7 +244,7 @@ def _declare_out_while_stopped(
 
 
 def _mark_lost_in_stopped_store(path: Path, wanted: Sequence[str], *, dry_run: bool) -> list[str]:
-    """Mark drives as lost in a stopped store's marker, and return the paths of all lost drives."""
+    """Record drives as lost in a stopped store's directory, and return all lost drives' paths."""
     if not (path / "ostraka.json").exists():
         raise OperationFailed(f"{path} is not a store: it has no ostraka.json")
     switch_to_directory_owner(path)

@@ -89,7 +89,7 @@ class IamOptions(AdminOptions):
         return str(error)
 
     def list_all(self, action: str, member: str, **parameters: str) -> list[IamDocument]:
-        """Run a paginated IAM action, and return the list `member` of all pages."""
+        """Run a paginated IAM action, and join the lists named `member` from all pages."""
         items: list[IamDocument] = []
         marker = ""
         while True:

@@ -178,7 +178,7 @@ def _bucket_lines(bucket: BucketView) -> Iterator[str]:
     yield f"  versioning  {bucket.versioning or 'off'}"
     yield f"  quota       {_quota_text(bucket.quota) or 'none'}"
     if bucket.retained is not None:
-        yield f"  history     {_retained_text(bucket.retained)}"
+        yield f"  history     {_history_size_text(bucket.retained)}"
     if (usage := bucket.held) is None:
         return
     if usage.source == "at least":
@@ -195,10 +195,10 @@ def _account_lines(account: AccountView) -> Iterator[str]:
         yield f"  objects  {account.objects}"
         yield f"  size     {size_text(account.size_bytes)}"
     if account.retained is not None:
-        yield f"  history  {_retained_text(account.retained)}"
+        yield f"  history  {_history_size_text(account.retained)}"
 
 
-def _retained_text(retained: RetainedAmount) -> str:
+def _history_size_text(retained: RetainedAmount) -> str:
     return f"{retained.records} changes, {size_text(retained.size_bytes)} (outside the quota)"
 
 

@@ -1,4 +1,4 @@
-"""`ostraka admin metadata move`, which moves a cluster's records from etcd to PostgreSQL."""
+"""`ostraka admin metadata move`, which moves a cluster's metadata from etcd to PostgreSQL."""
 
 from functools import partial
 from typing import TYPE_CHECKING, Annotated

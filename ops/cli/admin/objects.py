@@ -44,7 +44,7 @@ def locate(
     """
     query = {"bucket": bucket, "key": key, "version_id": version_id}
     if cluster.etcd:
-        blobs = run_in_cluster(cluster, lambda clients: _locate_directly(clients, query))
+        blobs = run_in_cluster(cluster, lambda clients: _locate_via_etcd(clients, query))
     else:
         timeout = PAGE_TIME_LIMIT_SECONDS + 2 * VERIFY_TIMEOUT_SECONDS
         pages = options.pages(
@@ -89,10 +89,10 @@ def list_lost(
     """
     query = {"bucket": bucket, "prefix": prefix}
     pages = options.pages(LostObjectsPage, "/api/v1/lost-objects", query, lambda page: page.after)
-    (_print_lost_as_json if options.as_json else _print_lost)(pages)
+    (_print_lost_as_json if options.as_json else _print_lost_objects)(pages)
 
 
-async def _locate_directly(clients: Clients, query: dict[str, str]) -> list[LocatedBlob]:
+async def _locate_via_etcd(clients: Clients, query: dict[str, str]) -> list[LocatedBlob]:
     shards = ShardLocator(clients, lambda: cluster_drive_reports(clients))
     blobs: list[LocatedBlob] = []
     after = ""
@@ -119,7 +119,7 @@ def _print_lost_as_json(pages: Iterator[LostObjectsPage]) -> None:
     typer.echo(f"{'' if count else opening}], {end[1:]}")
 
 
-def _print_lost(pages: Iterator[LostObjectsPage]) -> None:
+def _print_lost_objects(pages: Iterator[LostObjectsPage]) -> None:
     examined = count = 0
     silent: set[str] = set()
     drives: dict[str, UnreadableDrive] = {}

@@ -204,7 +204,7 @@ class RestoreCounts:
     skipped: int = 0
     scanned_shards: int = 0
     is_incomplete: bool = False
-    """Whether the drives' copy of the metadata could not be compared in full."""
+    """Whether the comparison with the metadata snapshot on the drives could not be completed."""
 
 
 def list_or_restore_orphans(
@@ -216,7 +216,7 @@ def list_or_restore_orphans(
     only: Collection[str] = (),
     as_json: bool,
 ) -> RestoreCounts:
-    """Print the objects that exist only as shards, and optionally commit their records again.
+    """Print the objects that exist only as shards, and optionally recreate their metadata.
 
     Only objects written since `since_ms` count. The default is the time of the rebuilt metadata.
     """

@@ -13,8 +13,8 @@ from msgspec import UNSET
 from ops.admin.shared_disks import shared_disk_warning
 from ops.admin.status import StatusResponse
 from ops.admin.status_details import (
+    drive_space_cells,
     drive_status_text,
-    space_cells,
     status_details,
     time_ago_text,
 )
@@ -132,7 +132,7 @@ def _print_drives(response: StatusResponse, now_seconds: float) -> None:
             drive_status_text(
                 drive.state, drive.map_state, is_empty=not (drive.shards or response.moving)
             ),
-            *space_cells(drive.state, drive.free_bytes, drive.capacity_bytes),
+            *drive_space_cells(drive.state, drive.free_bytes, drive.capacity_bytes),
             f"{drive.shards:,}",
             drive.id[:12],
         )

@@ -9,7 +9,7 @@ from ops.cli.usage.invocation import names_of_children
 from ops.cli.usage.tree import Command, Parameter
 
 _PATHS_PLACEHOLDER: Final = ":files"
-"""Stands in a list of candidates for the shell's own completion of paths."""
+"""A placeholder among the completions that tells the shell to complete file paths."""
 _PATH_METAVARS: Final = frozenset({"DIR", "DRIVE", "FILE", "FOLDER", "PATH"})
 
 # Each script finds the command with `child`, and then asks `words` for the candidates: of the
@@ -122,7 +122,7 @@ _TEMPLATES_BY_SHELL: Final = {
     Shell.ZSH: (_ZSH, "{}) command={} ;;", "{}) candidates=({}) ;;"),
     Shell.FISH: (_FISH, "case {}; echo {}", "case {}; string join -- \\n {}"),
 }
-"""For each shell: the script, a case that finds a child, and a case that lists candidates."""
+"""Each shell's templates: the script, and its `case` branches for subcommands and completions."""
 
 
 def completion_script(root: Command, shell: Shell) -> str:
@@ -145,7 +145,7 @@ def completion_script(root: Command, shell: Shell) -> str:
 
 
 def _candidates(command: Command, *, with_summaries: bool) -> Iterator[tuple[str, list[str]]]:
-    """Yield the candidates after each option with a value, for "-", and for any other word."""
+    """Yield (context, completions) for option values, option names ("-") and other words ("")."""
 
     def entry(name: str, description: str) -> str:
         summary = description.partition(". ")[0].partition(" (")[0].removesuffix(".")
@@ -153,14 +153,17 @@ def _candidates(command: Command, *, with_summaries: bool) -> Iterator[tuple[str
 
     for option in command.options:
         if option.metavar:
-            yield option.name, _values(option)
+            yield option.name, _value_choices(option)
     options = [entry(option.name, option.description) for option in command.options]
     yield "-", [*options, entry("--help", "Show the help")]
     children = [entry(name, child.summary) for name, child in command.children.items()]
-    yield "", children + [value for argument in command.arguments for value in _values(argument)]
+    yield (
+        "",
+        children + [value for argument in command.arguments for value in _value_choices(argument)],
+    )
 
 
-def _values(parameter: Parameter) -> list[str]:
+def _value_choices(parameter: Parameter) -> list[str]:
     if _PATH_METAVARS.intersection(parameter.metavar.split("|")):
         return [_PATHS_PLACEHOLDER]
     return list(parameter.choices)

@@ -58,7 +58,7 @@ _OPTION_HEADINGS: Final = {
     "Connecting to a cluster's etcd (not needed on a machine that runs `ostraka up`)": "etcd etcd-ca"
     " etcd-cert etcd-key cluster-key-file",
 }
-"""A heading appears if a command has at least two of its options."""
+"""The headings that group options in the help. One is shown if it has at least two options."""
 _HELP_OPTION: Final = Parameter("-h, --help", "", "Show this help.")
 
 
@@ -130,7 +130,7 @@ def _command_sections(group: Command) -> Iterator[list[str]]:
     grouped, others = _group_rows(rows, headings, size_min=1)
     if others:
         grouped["Other commands" if headings else "Commands"] = others
-    yield from _tables(grouped)
+    yield from _format_tables(grouped)
     yield _wrap(f"`{group.name} COMMAND --help` shows a command's options and examples.")
 
 
@@ -142,7 +142,7 @@ def _parameter_sections(command: Command) -> Iterator[list[str]]:
     values = {"Values": [row for row in VALUE_FORMATS.items() if row[0] in metavars]}
     general = {"Options": others}
     is_specific = len(others) > 1  # if --help is alone, it comes last
-    yield from _tables(
+    yield from _format_tables(
         arguments | (general | grouped if is_specific else grouped | general) | values
     )
 
@@ -174,7 +174,7 @@ def _group_rows(
     return grouped, list(remaining.values())
 
 
-def _tables(sections: Mapping[str, Rows]) -> Iterator[list[str]]:
+def _format_tables(sections: Mapping[str, Rows]) -> Iterator[list[str]]:
     """Format the sections that have rows, with all descriptions starting in the same column."""
     lengths = (len(label) for rows in sections.values() for label, _ in rows)
     width = max(length for length in lengths if length <= _LABEL_WIDTH_MAX)

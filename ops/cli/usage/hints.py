@@ -44,38 +44,38 @@ def explain_usage_error(root: Command, argv: Sequence[str], error: Any) -> str:
     call = parse_invocation(root, argv)
     command = call.command
     if command.children and call.rest and not call.rest[0].startswith("-"):
-        return _unknown_command(root, command, call.rest[0])
+        return _unknown_command_hint(root, command, call.rest[0])
     if name := getattr(error, "option_name", ""):
         # The parser reads `-json` as the short option `-j`.
         for word in (each.partition("=")[0] for each in call.rest):
             if word[:2] == name and (word == "-help" or command.find_option(f"-{word}")):
                 return f"{command.name} has no option {word}: did you mean -{word}?"
-        return _misused_option(command, name)
+        return _misused_option_hint(command, name)
     if getattr(error, "param", None) is not None:
         name = parameter_name(error.param)
         if hasattr(error, "param_type"):
             return f"{command.name} needs {name}: the form is `{command.synopsis}`"
-        return _invalid_value(call, name, error.message)
+        return _invalid_value_hint(call, name, error.message)
     if command.children:
         return f"{command.name} needs a command: {_see_help(command)}"
     if error.message.startswith("Got unexpected extra argument"):
-        return _extra_arguments(command)
+        return _extra_arguments_hint(command)
     return f"the command line is invalid: {_see_help(command)}"
 
 
-def _unknown_command(root: Command, group: Command, word: str) -> str:
+def _unknown_command_hint(root: Command, group: Command, word: str) -> str:
     namesakes = [f"`{other.name}`" for other in root.walk() if other.path[-1] == word]
     is_short_list = len(group.children) <= _COMMANDS_LISTED_MAX
     advice = (
         _advice_for(group, word)
-        or _did_you_mean(_closest(word, group.children))
+        or _did_you_mean(_closest_name(word, group.children))
         or (f"use {_join(group.children)}" if is_short_list else _did_you_mean(namesakes))
     )
     problem = f"command {word!r}" if len(word) < SECRET_LENGTH_MIN else "such command"
     return f"{group.name} has no {problem}: {advice or _see_help(group)}"
 
 
-def _misused_option(command: Command, name: str) -> str:
+def _misused_option_hint(command: Command, name: str) -> str:
     if (option := command.find_option(name)) is not None:
         if option.metavar:
             return f"{name} needs a value: {option.label}"
@@ -84,12 +84,12 @@ def _misused_option(command: Command, name: str) -> str:
     names = {option.name for each in command.walk() for option in each.options}
     if name in names:
         return f"{command.name} needs a command: {_see_help(command)}"
-    advice = _advice_for(command, name) or _did_you_mean(_closest(name, names))
+    advice = _advice_for(command, name) or _did_you_mean(_closest_name(name, names))
     problem = f"option {name}" if _OPTION_NAME.fullmatch(name) else "such option"
     return f"{command.name} has no {problem}: {advice or _see_help(command)}"
 
 
-def _invalid_value(call: Invocation, name: str, message: str) -> str:
+def _invalid_value_hint(call: Invocation, name: str, message: str) -> str:
     command = call.command
     parameter = next(p for p in (*command.options, *command.arguments) if p.name == name)
     if parameter.variable and name not in (word.partition("=")[0] for word in call.rest):
@@ -102,7 +102,7 @@ def _invalid_value(call: Invocation, name: str, message: str) -> str:
     return f"{name}: {message.replace('Input should be', 'must be')}"
 
 
-def _extra_arguments(command: Command) -> str:
+def _extra_arguments_hint(command: Command) -> str:
     wanted = " ".join(argument.label for argument in command.arguments)
     problem = f"{command.name} takes {f'only {wanted}' if wanted else 'no arguments'}"
     if (drive := command.find_option("--drive")) is not None and drive.is_repeatable:
@@ -115,7 +115,7 @@ def _advice_for(command: Command, word: str) -> str:
     return next((text for words, text in advice.items() if word in words.split()), "")
 
 
-def _closest(word: str, names: Iterable[str]) -> list[str]:
+def _closest_name(word: str, names: Iterable[str]) -> list[str]:
     """Return the name that resembles a word most, if any does. Leading dashes do not count."""
     by_stem = {name.lstrip("-"): name for name in names}
     stems = get_close_matches(word.lstrip("-").lower(), by_stem, 1, _SIMILARITY_MIN)

@@ -1,4 +1,4 @@
-"""Finds the command that a command line names, despite aliases and options that come early."""
+"""Finds the subcommand in a command line, allowing for aliases and for options before its name."""
 
 from collections.abc import Sequence
 from itertools import takewhile
@@ -57,7 +57,7 @@ def parse_invocation(root: Command, argv: Sequence[str]) -> Invocation:
             del rest[0]
         elif command.default_child and not rest[0].startswith("-"):
             command = command.children[command.default_child]
-        elif length := _early_option_length(command, rest):
+        elif length := _leading_option_words(command, rest):
             early_options += rest[:length]
             del rest[:length]
         else:
@@ -73,7 +73,7 @@ def parse_invocation(root: Command, argv: Sequence[str]) -> Invocation:
     return Invocation(command, tuple(rest), wants_help)
 
 
-def _early_option_length(group: Command, words: Sequence[str]) -> int:
+def _leading_option_words(group: Command, words: Sequence[str]) -> int:
     """Count the leading words that form an option of a command in `group`, with its value.
 
     Return 0 if there is no such option, or if no word remains to name the command.

@@ -13,7 +13,7 @@ from fastapi.responses import JSONResponse, StreamingResponse
 from ops.console.access_grants import ACCESS_LEVELS, folder_prefix
 from ops.console.archive import stream_zip
 from ops.console.bulk import ACTIONS, BulkJob, StepResult, run_bulk_job_step
-from ops.console.copies import explain_conflict
+from ops.console.copies import precondition_as_409
 from ops.console.forms import (
     Form,
     form_value,
@@ -76,7 +76,7 @@ async def _folder_page(request: Request, store: StoreClient) -> Response:
     if folder_name := request.query_params.get("folder"):
         bucket = request.query_params.get("bucket", "")
         return see_other("/objects", bucket=bucket, prefix=folder_prefix(folder_name))
-    view, token = _parse_view(request), request.query_params.get("token", "")
+    view, token = _parse_folder_view(request), request.query_params.get("token", "")
     is_part = "part" in request.query_params
     path = breadcrumbs(view.prefix)
     here = path[-1][1] if path else ""
@@ -216,7 +216,7 @@ async def _download_zip(request: Request, store: StoreClient) -> Response:
 
 @routes.add("POST", "/objects/{action}")
 async def _run_bulk_action(request: Request, store: StoreClient) -> Response:
-    """Apply a bulk action to one batch of objects for a script, or to several for a plain form."""
+    """Apply a bulk action to one batch of objects, or to several if JavaScript is disabled."""
     form = await read_form(request)
     action = request.path_params["action"]
     if action not in ACTIONS:
@@ -265,7 +265,7 @@ async def _delete_by_version_or_etag(
 ) -> Response:
     """Delete a specific version, or the current object only if it still has the given ETag."""
     key = job.keys[0] if job.keys else ""
-    with explain_conflict("object.not_deleted", key):
+    with precondition_as_409("object.not_deleted", key):
         is_marker = await store.delete(
             job.bucket, key, version, etag="" if version else f'"{etag}"'
         )
@@ -300,7 +300,7 @@ def _parse_job(action: str, form: Form) -> BulkJob:
         form_value(form, "deletion"),
     )
     if action == "move" and "new_name" in form:
-        job = _as_rename(job, form_value(form, "new_name").strip().strip("/"))
+        job = _as_rename_job(job, form_value(form, "new_name").strip().strip("/"))
     if action in ("copy", "move"):
         if not job.target_bucket:
             raise ConsoleError(400, "", translate("objects.no_target"))
@@ -313,7 +313,7 @@ def _parse_job(action: str, form: Form) -> BulkJob:
     return job
 
 
-def _as_rename(job: BulkJob, name: str) -> BulkJob:
+def _as_rename_job(job: BulkJob, name: str) -> BulkJob:
     """Turn a job for one object or folder into the move that renames it within its folder."""
     items = (*job.keys, *job.folders)
     if len(items) != 1:
@@ -364,7 +364,7 @@ def _redirect_back(form: Form, job: BulkJob, message: str) -> Response:
     )
 
 
-def _parse_view(request: Request) -> FolderView:
+def _parse_folder_view(request: Request) -> FolderView:
     query = request.query_params
     order = query.get("sort", "")
     return FolderView(

@@ -15,7 +15,7 @@ from ops.console.responses import Bucket
 from ops.console.search import SCAN_TIME_LIMIT_SECONDS
 from ops.console.store import ConsoleError, StoreClient, or_default
 from ops.console.views.bucket_columns import load_bucket_columns
-from ops.console.views.bucket_history import describe_default, read_default_keep_seconds
+from ops.console.views.bucket_history import default_history_text, read_default_keep_seconds
 from ops.console.views.quotas import parse_size_limit
 from ops.text.language import translate
 
@@ -148,7 +148,7 @@ async def _describe_default_history(store: StoreClient) -> str:
     """Describe the store's default history, or return "" if it is off or unknown."""
     # Buckets can also be created while the admin port is unavailable.
     seconds = await or_default(read_default_keep_seconds(store), 0) if store.is_operator else 0
-    return describe_default(seconds) if seconds else ""
+    return default_history_text(seconds) if seconds else ""
 
 
 async def _search_buckets(

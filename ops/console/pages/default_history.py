@@ -1,4 +1,4 @@
-"""Operator pages for the store's default history, and for the deleted buckets that it keeps."""
+"""Operator pages for the default history retention of buckets, and for undeleting buckets."""
 
 import re
 from typing import Any
@@ -14,12 +14,12 @@ from ops.console.forms import Form, form_value, read_form, redirect, safe_redire
 from ops.console.handlers import Routes, render
 from ops.console.pages.history import (
     RETENTION_DAY_CHOICES,
-    moment_context,
     parse_days,
     parse_typed_time_us,
+    past_folder_context,
 )
 from ops.console.store import ConsoleError, StoreClient
-from ops.console.views.bucket_history import describe_default, read_default_keep_seconds
+from ops.console.views.bucket_history import default_history_text, read_default_keep_seconds
 from ops.text.language import translate
 from placement.runtime.clock import Clock
 
@@ -27,33 +27,33 @@ routes = Routes()
 
 
 @routes.add("GET", "/buckets/default-history")
-async def _default_page(request: Request, store: StoreClient) -> Response:
+async def _default_history_page(request: Request, store: StoreClient) -> Response:
     seconds = await read_default_keep_seconds(store)
     return render(
         request,
         "default_history",
         is_on=seconds > 0,
-        state=describe_default(seconds),
+        state=default_history_text(seconds),
         days=-(-seconds // 86_400) or RETENTION_DAY_CHOICES[0],
     )
 
 
 @routes.add("POST", "/buckets/default-history")
-async def _set_default(request: Request, store: StoreClient) -> Response:
+async def _set_default_history(request: Request, store: StoreClient) -> Response:
     form = await read_form(request)
     seconds = 0 if "off" in form else parse_days(form_value(form, "days"), minimum=1) * 86_400
     await store.admin_request("PUT", "v1/settings", {"default_keep_seconds": seconds})
-    return redirect(safe_redirect_path(form_value(form, "back")), describe_default(seconds))
+    return redirect(safe_redirect_path(form_value(form, "back")), default_history_text(seconds))
 
 
 @routes.add("GET", "/buckets/deleted")
 async def _deleted_buckets_page(request: Request, store: StoreClient) -> Response:
-    """List deleted buckets. `at` is the time of another bucket's rewind, which is offered."""
+    """List deleted buckets. The query's `at` suggests a time to restore to, from another rewind."""
     after, at = (request.query_params.get(name, "") for name in ("after", "at"))
     found = await store.admin_request("GET", "v1/deleted-buckets", query=(("after", after),))
     deleted = msgspec.convert(found, DeletedBucketPage)
     return render(
-        request, "deleted_buckets", **moment_context("", "", at), deleted=deleted, after=after
+        request, "deleted_buckets", **past_folder_context("", "", at), deleted=deleted, after=after
     )
 
 
@@ -77,7 +77,7 @@ async def _undelete(request: Request, store: StoreClient) -> Response:
 
 
 def _parse_undelete(form: Form, clock: Clock) -> dict[str, Any]:
-    """Return the request body. `at` is a time's label, "typed", or "" to undo the deletes."""
+    """Build an undelete request. The form's `at` is a timestamp, "typed", or "" to undo deletes."""
     at, by = form_value(form, "at"), form_value(form, "by")
     with_settings, time_us = "with_settings" in form, parse_time_label(at)
     if at and time_us is None:
@@ -89,7 +89,7 @@ def _parse_undelete(form: Form, clock: Clock) -> dict[str, Any]:
 
 
 @routes.add("POST", "/buckets/discard")
-async def _discard(request: Request, store: StoreClient) -> Response:
+async def _discard_deleted_bucket(request: Request, store: StoreClient) -> Response:
     await store.admin_request("DELETE", _deleted_bucket_path(await read_form(request)))
     return redirect("/buckets/deleted", translate("undelete.discarded"))
 

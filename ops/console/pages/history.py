@@ -1,6 +1,6 @@
 """Pages that show a bucket as it was, restore and rewind it, and manage its history.
 
-A moment, `at`, is a snapshot's name or a time's label.
+The parameter `at` is a snapshot's name or a timestamp.
 """
 
 from datetime import UTC
@@ -72,7 +72,7 @@ async def _past_folder_page(request: Request, store: StoreClient) -> Response:
         request,
         "history",
         404 if at and folder is None else 200,
-        **moment_context(bucket, here, at),
+        **past_folder_context(bucket, here, at),
         **activity,
         undelete_notes=_undelete_notes(request),
         path=path,
@@ -93,7 +93,7 @@ async def _past_folder_page(request: Request, store: StoreClient) -> Response:
 async def _activity_context(
     request: Request, store: StoreClient, history: BucketHistoryView, prefix: str
 ) -> dict[str, Any]:
-    """Return what activity.html needs. It shows a failure, so that the page stays usable."""
+    """Return the activity chart's template values. Errors are displayed instead of raised."""
     span, cursor = (request.query_params.get(name, "") for name in ("span", "token"))
     span = span if span in SPAN_SECONDS else "day"
     activity: Activity | ConsoleError
@@ -143,7 +143,7 @@ async def _delete_snapshot(request: Request, store: StoreClient) -> Response:
 
 @routes.add("POST", "/history/restore")
 async def _restore_file(request: Request, store: StoreClient) -> Response:
-    """Copy an object's past state over its current one, which needs no operator."""
+    """Copy an object's past state over its current one. This needs no admin permissions."""
     form = await read_form(request)
     bucket, key = form_value(form, "bucket"), unquote(form_value(form, "key"))
     source = ObjectRef(history_bucket_name(bucket, form_value(form, "at")), key)
@@ -153,8 +153,8 @@ async def _restore_file(request: Request, store: StoreClient) -> Response:
 
 
 @routes.add("GET", "/history/preview")
-async def _preview_page(request: Request, store: StoreClient) -> Response:
-    """Render what a rewind would do. `requester` is offered as a choice for `by`."""
+async def _rewind_preview_page(request: Request, store: StoreClient) -> Response:
+    """Render what a rewind would change, offering to undo only the changes of `requester`."""
     query = request.query_params
     bucket, prefix, at = (query.get(name, "") for name in ("bucket", "prefix", "at"))
     by, with_settings = query.get("by", ""), bool(query.get("with_settings"))
@@ -167,7 +167,7 @@ async def _preview_page(request: Request, store: StoreClient) -> Response:
     return render(
         request,
         "rewind_preview",
-        **moment_context(bucket, prefix, at),
+        **past_folder_context(bucket, prefix, at),
         preview=preview,
         changes=changes[:PREVIEW_ROWS_MAX],
         by=by,
@@ -198,7 +198,7 @@ async def _rewind_page(request: Request, store: StoreClient) -> Response:
     page = render(
         request,
         "rewind",
-        **moment_context(bucket, rewind.prefix, at),
+        **past_folder_context(bucket, rewind.prefix, at),
         rewind=rewind,
         state=_rewind_state(request, rewind),
         failed_actions=_FAILED_ACTIONS,
@@ -220,7 +220,7 @@ async def _cancel_rewind(request: Request, store: StoreClient) -> Response:
 async def set_keep_days(
     store: StoreClient, bucket: str, days: int, *, discard: bool = False
 ) -> None:
-    """Set how long a bucket keeps history, where 0 turns it off. Losing any requires `discard`."""
+    """Set a bucket's history retention (0 is off). Deleting existing history requires `discard`."""
     body = {"keep_seconds": days * 86_400, "discard": discard}
     await store.admin_request("PUT", f"v1/buckets/{bucket}/history", body)
 
@@ -249,7 +249,7 @@ async def _read_snapshot_form(request: Request) -> tuple[str, str]:
 
 
 async def _find_keys_deleted_since(store: StoreClient, bucket: str, past: FolderPage) -> set[str]:
-    """Return the keys and subfolders in a listing of the past that are known not to exist now."""
+    """Return the keys and subfolders in the historical listing `past` that are known to be gone."""
 
     async def is_gone(name: str) -> bool:
         listing = store.list_folder(bucket, name, "", is_flat=True, limit=1)
@@ -261,7 +261,7 @@ async def _find_keys_deleted_since(store: StoreClient, bucket: str, past: Folder
     return set(compress(names, await probe_each(is_gone, names)))
 
 
-def moment_context(bucket: str, prefix: str, at: str) -> dict[str, Any]:
+def past_folder_context(bucket: str, prefix: str, at: str) -> dict[str, Any]:
     """Return the template values that identify a folder at the snapshot or time `at`."""
     return {
         "bucket": bucket,
@@ -295,7 +295,7 @@ def _rewind_state(request: Request, rewind: RewindView) -> str:
 
 
 def _undelete_notes(request: Request) -> list[tuple[str, str]]:
-    """Return the tones and texts of the results that an undelete has put in the page's URL."""
+    """Return the (style, text) messages about a bucket undelete, from the page's query string."""
     query = request.query_params
     if "undeleted" not in query:
         return []
@@ -335,7 +335,7 @@ async def _read_history(store: StoreClient, bucket: str) -> BucketHistoryView | 
 async def _list_past_folder(
     store: StoreClient, past_bucket: str, prefix: str, token: str
 ) -> FolderPage | None:
-    """List a folder of a history bucket. Return None if the history does not reach that moment."""
+    """List a folder as it was in the past. Return None if the history does not reach that time."""
     try:
         return await store.list_folder(past_bucket, prefix, token)
     except ConsoleError as error:

@@ -1,4 +1,4 @@
-"""The page that shows operators S3 requests as they finish. Each browser tab polls on its own."""
+"""The operator page with a live list of finished S3 requests. Each browser tab polls on its own."""
 
 from typing import Final
 
@@ -13,7 +13,7 @@ FILTERS: Final = ("bucket", "prefix", "status", "slower_ms")
 
 
 @routes.add("GET", "/requests")
-async def _page(request: Request, store: StoreClient) -> Response:
+async def _live_requests_page(request: Request, store: StoreClient) -> Response:
     filters = {name: request.query_params.get(name, "") for name in FILTERS}
     return render(request, "requests", filters=filters)
 

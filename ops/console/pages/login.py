@@ -141,7 +141,7 @@ class LoginPages:
         )
 
     def _landing_page(self, next_page: str, cookie: str) -> str:
-        """Return the page to open after sign-in. Without a request for one, it depends on the user."""
+        """Return the page to open after sign-in: `next_page`, or else the user's start page."""
         session = self._sessions.find(cookie)
         if next_page != "/" or session is None:
             return next_page

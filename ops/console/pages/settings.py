@@ -147,7 +147,7 @@ async def _render_settings_page(
             store.get_versioning(bucket),
             *(store.get_setting(bucket, name) for name in SETTINGS),
         ),
-        _read_details(store, bucket),
+        _read_bucket_details(store, bucket),
     )
     edited = edited if failed is None else failed.name
     stored, settings = {}, {}
@@ -263,7 +263,7 @@ async def _set_versioning(request: Request, store: StoreClient) -> Response:
 
 
 @routes.add("POST", "/documents/decode")
-async def _decode_file(request: Request, store: StoreClient) -> Response:
+async def _decode_uploaded_file(request: Request, store: StoreClient) -> Response:
     """Return the text of the file in the request body, for a document editor to show."""
     too_large = translate("json_errors.too_large", size=size_text(FORM_SIZE_BYTES_MAX))
     try:
@@ -296,7 +296,7 @@ async def _is_empty(store: StoreClient, bucket: str) -> bool | None:
     return None if page is None else not page.objects
 
 
-async def _read_details(store: StoreClient, bucket: str) -> dict[str, Any]:
+async def _read_bucket_details(store: StoreClient, bucket: str) -> dict[str, Any]:
     """Return the admin API's view of a bucket, which is empty if the session has no access to it."""
     if not store.is_operator:
         return {}

@@ -7,7 +7,7 @@ from fastapi import Request, Response
 
 from ops.admin.shared_disks import free_and_total_bytes, shared_disk_warning
 from ops.admin.status import StatusResponse
-from ops.admin.status_details import records_text
+from ops.admin.status_details import metastore_text
 from ops.console.handlers import Routes, render
 from ops.console.runbooks import runbook
 from ops.console.store import ConsoleError, Query, StoreClient, or_default
@@ -19,7 +19,7 @@ routes = Routes()
 CHART_TIME_SPANS: Final = ("hour", "day", "month")
 
 
-class FirstSteps(NamedTuple):
+class SetupProgress(NamedTuple):
     """The progress of setting up a new store. `bucket` is the name of its first bucket, or ""."""
 
     bucket: str
@@ -46,11 +46,11 @@ async def _overview_page(request: Request, store: StoreClient) -> Response:
         request,
         "home",
         usage=usage,
-        first_steps=await _fetch_first_steps(store, usage),
+        first_steps=await _fetch_setup_progress(store, usage),
         endpoint=store.public_endpoint,
         region=store.region,
         summary=summary,
-        records=records_text(status.records) if status.records else "",
+        records=metastore_text(status.records) if status.records else "",
         warning=shared_disk_warning(status),
         problems=[(each, runbook(each.runbook)) for each in summary.problems],
         jobs=list(filter(None, [recovery_job(status), *active_jobs(document)])),
@@ -79,7 +79,7 @@ async def _fetch_optional(store: StoreClient, path: str, query: Query = ()) -> d
     return dict(await or_default(store.admin_request("GET", path, query=query), {}))
 
 
-async def _fetch_first_steps(store: StoreClient, usage: dict[str, Any]) -> FirstSteps | None:
+async def _fetch_setup_progress(store: StoreClient, usage: dict[str, Any]) -> SetupProgress | None:
     """Return how far a store without objects has been set up, or None if it has any data."""
     if not usage or not usage["is_complete"] or usage["objects"] or usage["size_bytes"]:
         return None
@@ -90,7 +90,7 @@ async def _fetch_first_steps(store: StoreClient, usage: dict[str, Any]) -> First
     except ConsoleError:
         return None  # The overview must also work while the S3 port does not.
     settings = await _fetch_optional(store, "v1/settings")
-    return FirstSteps(
+    return SetupProgress(
         buckets[0].name if buckets else "",
         bool(users.get("Users")),
         bool(settings.get("default_keep_seconds")),

@@ -1,4 +1,4 @@
-"""Reads who changed a bucket when, and prepares the chart and the bursts of the History page."""
+"""Prepares the History page's chart of a bucket's changes, and its list of who made them."""
 
 from collections.abc import Sequence
 from typing import Final, NamedTuple
@@ -14,13 +14,13 @@ from ops.text.language import number_text, translate
 SPAN_SECONDS: Final = {"hour": 3600, "day": 86_400, "week": 604_800, "all": None}
 CHART_COLUMNS: Final = 60
 BURSTS_MAX: Final = 20
-"""The page lists this many of the largest bursts, and as many of the latest that changed settings."""
+"""The most bursts of changes listed in each category: the largest, and the latest to settings."""
 LATEST_BURSTS_SHOWN: Final = 5
 """The number of recent bursts of deletes or overwrites that are listed regardless of size."""
 
 
 class BurstRow(NamedTuple):
-    """A burst of changes and its chart columns. With `may_be_cut`, it may have begun earlier."""
+    """One requester's burst of changes on the chart. With `may_be_cut`, it may start earlier."""
 
     burst: Burst
     first_column: int
@@ -29,7 +29,7 @@ class BurstRow(NamedTuple):
 
 
 class Activity(NamedTuple):
-    """The changes in a period, or in a part of it. `next` is the cursor of the part before it.
+    """A chart and list of a bucket's changes in a period. `next` is the cursor to older ones.
 
     `first_us` and `last_us` are the times of the first and the last change that were counted.
     """
@@ -46,7 +46,7 @@ class Activity(NamedTuple):
 async def read_activity(
     store: StoreClient, history: BucketHistoryView, prefix: str, span: str, cursor: str
 ) -> Activity:
-    """Read one page of a period's activity, which takes a bounded time for any history."""
+    """Read one page of a bucket's changes in a period, in bounded time however many there are."""
     since_us = max(history.now_us - (SPAN_SECONDS[span] or history.keep_seconds) * 1_000_000, 0)
     if SPAN_SECONDS[span] is None:  # After a shutdown, history reaches back beyond its keep time.
         since_us = min(since_us, history.earliest_us or since_us)
@@ -88,7 +88,7 @@ def summarize_activity(page: ActivityPage, since_us: int, now_us: int) -> Activi
 
 
 def _select_bursts(bursts: Sequence[Burst]) -> list[Burst]:
-    """Return the bursts to list, newest first. `bursts` has the oldest first."""
+    """Choose the bursts of changes to display, newest first. `bursts` has the oldest first."""
     by_size = sorted(bursts, key=lambda burst: (burst.losses + burst.updated, burst.created))
     selected = by_size[-BURSTS_MAX:]
     selected += [each for each in bursts if each.settings and each not in selected][-BURSTS_MAX:]

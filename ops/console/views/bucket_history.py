@@ -18,7 +18,7 @@ async def read_keep_seconds(store: StoreClient, bucket: str) -> int | None:
 
 
 def describe_retention(keep_seconds: int | None) -> str:
-    """Say what history keeps of deleted objects, or return "" if it is known to keep nothing."""
+    """Describe how bucket history keeps deleted objects, or return "" if it is known to be off."""
     if keep_seconds is None:
         return translate("history.may_retain")
     return translate("history.retains", keep=duration_text(keep_seconds)) if keep_seconds else ""
@@ -37,7 +37,7 @@ async def read_default_keep_seconds(store: StoreClient) -> int:
     return (await store.admin_request("GET", "v1/settings")).get("default_keep_seconds") or 0
 
 
-def describe_default(keep_seconds: int) -> str:
+def default_history_text(keep_seconds: int) -> str:
     if not keep_seconds:
         return translate("default_history.off")
     return translate("default_history.on", keep=duration_text(keep_seconds))
@@ -53,6 +53,6 @@ def describe_requester(requester: str) -> str:
 
 
 def describe_settings(names: Iterable[str]) -> str:
-    """List recorded settings by their titles. One that a later release added keeps its name."""
+    """List bucket settings by their translated titles, or by name if they are unknown."""
     keys = {name: f"recorded_settings.{name}" for name in names}
     return ", ".join(translate(key) if has_translation(key) else name for name, key in keys.items())

@@ -74,7 +74,7 @@ class DriveRow(NamedTuple):
 
     @property
     def next_step(self) -> DriveAction | None:
-        """The first action, if the drive is waiting for it. It is a button, not a menu item."""
+        """The action that the operator should take next, if any. It is shown as a button."""
         is_waiting = self.state in ("missing", "failed", "emptied", "new", "out")
         return self.actions[0] if is_waiting and self.actions else None
 

@@ -69,7 +69,7 @@ def draw_ring(machines: Sequence[MachineView], files: Sequence[Sequence[str]]) -
             arcs.append(DriveArc(path, color, title, drive.is_unavailable))
             midpoints[drive.id] = start + drive.share / 2
             start = end
-    lines = tuple(_shard_lines(midpoints, file) for file in files)
+    lines = tuple(_svg_lines_to_drives(midpoints, file) for file in files)
     return RingChart(tuple(arcs), lines, _place_labels(machines))
 
 
@@ -111,7 +111,7 @@ def _arc_path(begin: float, end: float) -> str:
     return f"M{_svg_point_on_circle(begin, RADIUS)}A{RADIUS} {RADIUS} 0 {is_large} 1 {_svg_point_on_circle(end, RADIUS)}"
 
 
-def _shard_lines(midpoints: Mapping[str, float], drives: Sequence[str]) -> str:
+def _svg_lines_to_drives(midpoints: Mapping[str, float], drives: Sequence[str]) -> str:
     return "".join(
         f"M0 0L{_svg_point_on_circle(midpoints[drive], INNER_RADIUS)}"
         for drive in drives

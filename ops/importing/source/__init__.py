@@ -1,1 +1,1 @@
-"""Finds out what the source of an import holds, and what it does not reveal."""
+"""Reads the source store of an import, and detects the data that it hides from the importer."""

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from gateway.domain.tags import Tags
 from ops.importing.listings import BucketPair
-from ops.importing.setting_rules import ACL, LOCK, is_shared
+from ops.importing.setting_rules import ACL, LOCK, is_acl_shared
 from ops.importing.source.bucket import OBJECT_TAGS
 from ops.importing.stores import ImportFailure, Query, Store, parse_xml
 from ops.importing.versions import (
@@ -74,7 +74,7 @@ _ACL: Final = _Attribute(
 )
 
 
-class VersionState(NamedTuple):
+class TagsAndLock(NamedTuple):
     """The attributes that can change after a version was created. `lock` holds headers."""
 
     lock: Mapping[str, str]
@@ -95,19 +95,17 @@ class AttributeReader:
         if self._source.has_lock:
             self._is_supported = {_RETENTION: True, _LEGAL_HOLD: True}
 
-    async def read_state(
-        self, version: SourceVersion, stored: StoredVersion | None
-    ) -> VersionState:
-        """Return the tags and lock. What is hidden or skipped keeps its value from Ostraka."""
+    async def read_state(self, version: SourceVersion, stored: StoredVersion | None) -> TagsAndLock:
+        """Return a version's tags and lock, using Ostraka's values if unreadable or skipped."""
         tags, lock = await self._read_source_or_stored(_TAGS, version, stored), dict[str, str]()
         for attribute in () if self._source.has_lock is False else (_RETENTION, _LEGAL_HOLD):
             lock.update(await self._read_source_or_stored(attribute, version, stored))
-        return VersionState(lock, tags)
+        return TagsAndLock(lock, tags)
 
     async def read_tags_if_present(
         self, version: SourceVersion, headers: Mapping[str, str]
     ) -> Tags:
-        """Return the tags that the listing or a GET shows. The verification finds any others."""
+        """Return the tags if the listing or GET headers show any. Verification finds the rest."""
         if version.tags is not None:
             return version.tags
         count = headers.get(_TAG_COUNT_HEADER, "0")
@@ -135,7 +133,7 @@ class AttributeReader:
     async def _try_reading(
         self, attribute: _Attribute, version: SourceVersion, stored: StoredVersion | None = None
     ) -> Tags | None:
-        """Return None if the attribute is skipped or hidden."""
+        """Read a version's attribute from the source. Return None if it is skipped or hidden."""
         if attribute.option not in self._source.skipped:
             try:
                 return await self._read_from_source(attribute, version, stored)
@@ -206,6 +204,6 @@ def _parse(attribute: _Attribute, document: bytes) -> Tags:
             (tag.findtext("Key", ""), tag.findtext("Value", "")) for tag in root.iter("Tag")
         )
     if attribute is _ACL:
-        return (("grants", "others"),) if is_shared(root) else ()
+        return (("grants", "others"),) if is_acl_shared(root) else ()
     values = ((header, root.findtext(name)) for name, header in attribute.header_of_element)
     return tuple((header, value) for header, value in values if value)

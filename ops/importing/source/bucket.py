@@ -1,4 +1,4 @@
-"""Establishes, from its responses, what a bucket in the source supports and the key may see."""
+"""Probes which features a source bucket supports, and what the import's access key may read."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -57,13 +57,13 @@ class SourceBucket:
     async def examine(self) -> None:
         """Find the bucket's region and its features. Raises ImportFailure if it cannot be listed."""
         try:
-            await self._examine_listing()
+            await self._probe_listing_support()
         except ImportFailure as failure:
             if failure.region in ("", self.store.endpoint.credentials.region):
                 raise
             self.store = self.store.in_region(failure.region)
             try:
-                await self._examine_listing()
+                await self._probe_listing_support()
             except ImportFailure as again:
                 advice = f"The bucket is in {failure.region}, and was sought at"
                 raise again.with_advice(f"{advice} {self.store.endpoint.url}.") from None
@@ -110,7 +110,7 @@ class SourceBucket:
         # Some stores ignore a parameter that they do not know.
         return b"" if b"<ListBucketResult" in response.body[:200] else response.body
 
-    async def _examine_listing(self) -> None:
+    async def _probe_listing_support(self) -> None:
         page, obstacle = None, "The source does not list them as S3 does."
         is_denied = False
         try:

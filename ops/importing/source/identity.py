@@ -1,8 +1,8 @@
 """Decides which of the versions in Ostraka were imported from a given bucket.
 
-Their mark is derived from the bucket's creation time, so it survives a change of address, and
+A source id is derived from the bucket's creation time, so it survives a change of address, and
 differs for another bucket of the same name. But AWS changes that time when a bucket is edited, and
-a key for one bucket cannot see it. A mark that differs is therefore no proof of another bucket.
+a key for one bucket cannot see it. An id that differs is therefore no proof of another bucket.
 """
 
 import contextlib
@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from gateway.domain.imports import DIGEST_SIZE_BYTES
-from ops.importing.listings import BucketPair, stored_pages
+from ops.importing.listings import BucketPair, destination_pages
 from ops.importing.plan import is_same_version
 from ops.importing.source.bucket import SourceBucket
 from ops.importing.source.listing import source_versions_of
@@ -39,13 +39,13 @@ def source_id_of(bucket: SourceBucket, created: str) -> bytes:
 async def recognize_earlier_imports(
     bucket: BucketPair, state_directory: Path, *, is_same_source: bool
 ) -> tuple[BucketPair, int]:
-    """Add the marks of earlier runs, and count the versions whose source remains unknown.
+    """Add earlier imports' source ids to `bucket`, and count the versions of unknown origin.
 
-    A mark is recognized if this machine used it for the same address, and one of its versions is
+    An id is recognized if this machine used it for the same address, and one of its versions is
     still in the source. `is_same_source` is the user's word for that. Raises ImportFailure.
     """
     counts, samples = Counter[bytes](), dict[bytes, list[StoredVersion]]()
-    async for page in stored_pages(bucket):
+    async for page in destination_pages(bucket):
         for version in (each for each in page if each.source_id):
             counts[version.source_id] += 1
             count = counts[version.source_id]

@@ -64,7 +64,7 @@ async def source_versions_of(bucket: SourceBucket, key: str) -> list[SourceVersi
 
 
 async def is_proved_absent(bucket: SourceBucket, key: str, token: bytes) -> bool:
-    """Return whether a dependable listing lacks a version. Raises ImportFailure."""
+    """Return whether a reliable listing of the source lacks a version. Raises ImportFailure."""
     if bucket.store.is_seaweedfs:  # it may skip the key if those that start with it fill a page
         query = [*_kind_of_listing(bucket), *listing_options(key)]
         response = await bucket.store.request("GET", bucket.name, "", query)
@@ -79,7 +79,7 @@ async def is_proved_absent(bucket: SourceBucket, key: str, token: bytes) -> bool
 
 
 async def current_objects(bucket: SourceBucket) -> AsyncIterator[list[SourceVersion]]:
-    """Yield the current objects from a second kind of listing, to cross-check the first."""
+    """Yield the current objects from ListObjects, to cross-check the import's main listing."""
     async for page in _cross_check_pages(bucket):
         for version in _parse_page(bucket, page):
             yield [version]
@@ -103,7 +103,7 @@ async def sum_current_key_hashes(bucket: SourceBucket) -> int | None:
 
 
 async def _cross_check_pages(bucket: SourceBucket) -> AsyncIterator[Element]:
-    """Yield the pages of ListObjects, trusting neither the store's markers nor its last page."""
+    """Yield ListObjects pages, without relying on the store's page markers or truncation flag."""
     store, options = bucket.store, listing_options(bucket.prefix)
     if store.is_minio and bucket.lists_versions:
         # Only MinIO's own markers continue a walk of its drives.

@@ -1,4 +1,4 @@
-"""Reads MinIO's exported settings, the key's permissions and its erasure sets."""
+"""Reads MinIO's exported bucket settings, its erasure sets, and the import's own permissions."""
 
 import json
 import zipfile

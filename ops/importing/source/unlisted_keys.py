@@ -37,11 +37,11 @@ _SEAWEEDFS_LISTING_WARNING: Final = (
 
 
 class UnlistedKeys:
-    """The keys that `--source-drive` and `--keys-from` reveal. All methods raise ImportFailure."""
+    """Keys missing from listings, from `--source-drive` or `--keys-from`. Raises ImportFailure."""
 
     def __init__(self, drives: Sequence[Path], file: Path | None) -> None:
         self.why_incomplete = ""
-        """Why there may be further keys. `check_coverage` sets it."""
+        """Why some unlisted keys may remain undiscovered. `check_coverage` sets it."""
         self._drives = {_read_drive_id(drive): drive for drive in drives}
         self._named = None if file is None else _read_names(file)
 
@@ -91,7 +91,7 @@ class UnlistedKeys:
         return key in (self._named or {}).get(bucket, ())
 
     def is_missing_on_drives(self, bucket: str, key: str) -> bool:
-        """Return whether the drives should know every key, but lack this one."""
+        """Return whether MinIO's drives lack this key, although they should hold every key."""
         paths = (_metadata_path(drive, bucket, key) for drive in self._drives.values())
         return (
             bool(self._drives) and not self.why_incomplete and not any(map(os.path.exists, paths))
@@ -100,7 +100,7 @@ class UnlistedKeys:
     async def read_versions(
         self, bucket: SourceBucket, key: str
     ) -> tuple[list[SourceVersion], bool]:
-        """Return a key's versions, newest first, and whether they are certain to be all."""
+        """Return a key's versions, newest first, and whether the list is known to be complete."""
         if listed := await source_versions_of(bucket, key):
             return listed, True
         recorded: dict[str, int] = {}
@@ -151,7 +151,7 @@ def _metadata_path(drive: Path, bucket: str, key: str) -> Path:
 
 
 def _walk(bucket: Path, key_prefix: str) -> Iterator[str]:
-    """Yield, for each directory, its key if it is an object below another object, or else ""."""
+    """Walk a bucket on a MinIO drive. Yield each key nested under another object, or else ""."""
     bucket.stat()
     pending = [("", False)]
     while pending:

@@ -1,4 +1,4 @@
-"""Measures each account's default bucket history, and publishes which accounts are at the limit.
+"""Measures each account's use of default bucket history, and publishes who is at the limit.
 
 The gateways then reject those accounts' writes. History is never deleted to make room, because a
 hostile client could otherwise push out the state before its own changes.

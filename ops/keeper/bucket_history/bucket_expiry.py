@@ -63,7 +63,7 @@ class BucketExpiry:
     """One step of expiring a bucket's history. Its methods raise HeadChanged and RecordError.
 
     `writer` must require `entry` to be unchanged, which covers the settings and new snapshots.
-    Deleting a snapshot changes the head. `cutoff` is where the window begins, or None if history is
+    Deleting a snapshot changes the head. `cutoff` is where retention begins, or None if history is
     off. The changes before `start` were discarded by turning history off.
     """
 
@@ -112,13 +112,13 @@ class BucketExpiry:
                 return expiry_rules.written_us(page, self._now_us)
             first_number = history_keys.end_number_of_page(kv.key)
             head = msgspec.structs.replace(self.head, first_number=first_number)
-            await self._trim_page(kv.key, page, head)
+            await self._expire_page(kv.key, page, head)
         return None
 
     async def free_deleted_snapshot_history(self, walk: DeletedSnapshotCleanup) -> bool:
         """Delete some changes that only deleted snapshots needed. Return whether all are done."""
-        start = walk.position or history_keys.pages_prefix(self._bucket_id)
-        end = history_keys.page_key(self._bucket_id, self.head.first_number) + b"\x00"
+        start = walk.position or history_keys.change_pages_prefix(self._bucket_id)
+        end = history_keys.change_page_key(self._bucket_id, self.head.first_number) + b"\x00"
         found = await self._metastore.range(Range(start, end, limit=KEPT_PAGES_PER_TURN))
         generations, trimmed = {each.generation for each in await self._read_snapshots()}, 0
         for kv in found.kvs:
@@ -126,7 +126,7 @@ class BucketExpiry:
                 return False
             walk.position, page = kv.key, await self._decode_page(kv)
             if not generations or not generations.issuperset(page.kept_for):
-                await self._trim_page(kv.key, page, self.head)
+                await self._expire_page(kv.key, page, self.head)
                 trimmed += 1
         if not found.more:
             released = max(self.head.released_snapshots, walk.deleted_snapshots)
@@ -134,7 +134,7 @@ class BucketExpiry:
         return not found.more
 
     async def discard_if_deleted(self) -> None:
-        """Discard a deleted bucket once its deletion and all its changes have expired.
+        """Permanently erase a deleted bucket once its deletion and all its history have expired.
 
         A bucket with snapshots stays, because no client may destroy those.
         """
@@ -146,7 +146,9 @@ class BucketExpiry:
             and head.first_number == head.next_number
             and not await self._read_snapshots()
         ):
-            no_pending = prefix_empty_condition(history_keys.pending_prefix(self._bucket_id))
+            no_pending = prefix_empty_condition(
+                history_keys.pending_changes_prefix(self._bucket_id)
+            )
             await self._writer.commit(
                 head, build_discard_history_writes(self._entry), (no_pending,)
             )
@@ -177,7 +179,7 @@ class BucketExpiry:
         txn = Txn(
             (
                 *self._writer.unchanged,
-                prefix_empty_condition(history_keys.pending_prefix(self._bucket_id)),
+                prefix_empty_condition(history_keys.pending_changes_prefix(self._bucket_id)),
             ),
             (
                 *of_bucket,
@@ -189,8 +191,8 @@ class BucketExpiry:
             raise HeadChanged
 
     async def _read_page_after(self, number: int) -> KeyValue | None:
-        start = history_keys.page_key(self._bucket_id, number + 1)
-        end = prefix_end(history_keys.pages_prefix(self._bucket_id))
+        start = history_keys.change_page_key(self._bucket_id, number + 1)
+        end = prefix_end(history_keys.change_pages_prefix(self._bucket_id))
         found = await self._metastore.range(Range(start, end, limit=1))
         return found.kvs[0] if found.kvs else None
 
@@ -209,7 +211,9 @@ class BucketExpiry:
         )
         return ChangePage(latest=(0, 0), sequenced_us=written_us, changes=())
 
-    async def _trim_page(self, page_key: bytes, page: ChangePage, head: HistoryHead) -> None:
+    async def _expire_page(
+        self, change_page_key: bytes, page: ChangePage, head: HistoryHead
+    ) -> None:
         snapshots = await self._read_snapshots()
         needed = await find_needed_changes(self._metastore, self._bucket_id, page, snapshots)
         dropped = [change for at, change in enumerate(page.changes) if at not in needed]
@@ -228,13 +232,13 @@ class BucketExpiry:
                 changes=tuple(page.changes[at] for at in sorted(needed)),
                 kept_for=tuple(sorted(set(needed.values()))),
             )
-            writes.append(Put(page_key, encode(kept)))
+            writes.append(Put(change_page_key, encode(kept)))
         else:
-            writes.append(DeleteRange(page_key))
+            writes.append(DeleteRange(change_page_key))
         await self._commit(head_with_adjusted_totals(head, dropped, -1), writes)
 
     async def _commit(self, head: HistoryHead, writes: list[Operation]) -> None:
-        """Commit the writes, and record that history before the cutoff is no longer readable."""
+        """Commit the writes, and record that the expired history is no longer readable."""
         cutoff = self._cutoff
         if cutoff is not None and cutoff.time_us > head.expired_us:
             head = msgspec.structs.replace(head, expired_us=cutoff.time_us)

@@ -16,7 +16,7 @@ from gateway.metadata.errors import NoSuchBucket
 from gateway.metadata.history_format import history_keys
 from gateway.metadata.history_format.history_records import HistoryHead
 from gateway.metadata.history_format.instants import Instant
-from gateway.metadata.history_format.rewind_records import pinned_instant, running_rewind_key
+from gateway.metadata.history_format.rewind_records import rewind_target_instant, running_rewind_key
 from gateway.metadata.records import BucketHistorySettings, BucketRecord, RecordError, decode
 from gateway.metadata.store import Metadata
 from ops.keeper.bucket_history.bucket_expiry import BucketExpiry, DeletedSnapshotCleanup
@@ -37,9 +37,9 @@ from placement.runtime.supervised_tasks import gather_all
 
 PASS_SECONDS_MIN = 2.0
 PASS_SECONDS_PER_BUCKET = 0.003
-"""The interval between checks of all bucket histories, per bucket that has one."""
+"""Multiplied by the number of buckets with history, this is the interval between expiry checks."""
 GARBAGE_SHARE_MAX = 0.5
-"""History expiry pauses while garbage exceeds this fraction of the backlog that slows clients."""
+"""Expiry pauses while the garbage backlog exceeds this fraction of the write throttling limit."""
 _HEADS_PER_STEP = 100
 _NO_REBUILD_CONDITION = absent(keys.METADATA_REBUILT)
 
@@ -75,7 +75,7 @@ class TrackedHistory:
 
 
 class Expiry:
-    """Expires the history of all buckets. `may_delete` says whether the metadata can be trusted."""
+    """Expires the history of all buckets, but only while `may_delete` says that it is safe."""
 
     def __init__(
         self, metadata: Metadata, clock: Clock, may_delete: Callable[[], Awaitable[bool]]
@@ -85,7 +85,7 @@ class Expiry:
         self._clock = clock
         self._may_delete = may_delete
         self._turns: dict[bytes, None] = {}
-        """The ids of the buckets that may have work, in the order of their turns."""
+        """A round-robin queue of the ids of the buckets that may have history to expire."""
         self._position: bytes | None = None
         self._pass = 0
         self._next_pass_at = float("-inf")
@@ -102,7 +102,7 @@ class Expiry:
     async def work(self) -> bool:
         """Check some buckets and expire some history. Return whether more is due at once."""
         if self._position is not None or self._clock.monotonic() >= self._next_pass_at:
-            await self._read_heads()
+            await self._read_history_heads()
         if self._turns and not await self._may_expire_now():
             self._turns.clear()
         await gather_all(
@@ -114,7 +114,7 @@ class Expiry:
         most = GARBAGE_SHARE_MAX * garbage_backlog.ENTRIES_BEFORE_SLOWDOWN
         return self._metadata.transactions.backlog.waiting < most and await self._may_delete()
 
-    async def _read_heads(self) -> None:
+    async def _read_history_heads(self) -> None:
         start, end = self._position or keys.HISTORY_HEADS, prefix_end(keys.HISTORY_HEADS)
         page = await self._metastore.range(Range(start, end, limit=_HEADS_PER_STEP))
         tracked = [(kv.key[len(keys.HISTORY_HEADS) :], self._track_history(kv)) for kv in page.kvs]
@@ -177,7 +177,7 @@ class Expiry:
         if entry is None or entry.bucket_id != bucket_id or entry.record.history is None:
             raise RecordError("the bucket's record has no history settings")
         settings, now_us = entry.record.history, self._clock.now_ns() // 1000
-        pin = pinned_instant(rewind) if rewind is not None and settings.is_on else None
+        pin = rewind_target_instant(rewind) if rewind is not None and settings.is_on else None
         same_rewind = Compare(
             rewind_key,
             ComparedKeyProperty.CREATE_REVISION,
@@ -195,7 +195,7 @@ class Expiry:
                 _NO_REBUILD_CONDITION,
             ),
         )
-        cutoff = await self._find_cutoff(entry, settings, pin)
+        cutoff = await self._expiry_cutoff(entry, settings, pin)
         start = Instant(0, 0)
         if head.expired_us <= settings.started_us:  # later, that time's generation is unknown
             start = await self._metadata.bucket_history.instant_at(entry, settings.started_us)
@@ -211,7 +211,7 @@ class Expiry:
             history.due_since = None
         return has_progressed and history.may_have_work(settings, self._clock)
 
-    async def _find_cutoff(
+    async def _expiry_cutoff(
         self, entry: BucketEntry, settings: BucketHistorySettings, pin: Instant | None
     ) -> Instant | None:
         """Return the instant up to which history may expire, or None if all of it may."""

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import msgspec
 
 from gateway.metadata.history_format import history_keys
-from gateway.metadata.history_format.history_records import Change, HistoryHead, decode_retained
+from gateway.metadata.history_format.history_records import Change, HistoryHead, decode_past_object
 from gateway.metadata.records import encode
 from gateway.metadata.transactions.blob_groups import release_blob_group_writes
 from gateway.metadata.transactions.retry import Transactions
@@ -32,12 +32,12 @@ _OPERATIONS_PER_NESTED_TXN = 100
 
 
 class HeadChanged(Exception):
-    """A bucket history's head record, or another key that a transaction read, has changed."""
+    """A bucket history's summary record, or another key that a transaction read, has changed."""
 
 
 @dataclass(slots=True)
 class HeadWriter:
-    """Updates a bucket history's head record by compare-and-swap, also requiring `compares`."""
+    """Updates a bucket history's summary record by compare-and-swap, also requiring `compares`."""
 
     transactions: Transactions
     bucket_id: bytes
@@ -82,7 +82,7 @@ def head_with_adjusted_totals(
 def blob_release_writes(retained: Sequence[KeyValue], now_ms: int) -> list[Operation]:
     """Return the writes that release the blobs of expired object records to garbage collection."""
     writes: dict[bytes, Operation] = {}
-    for entry in filter(None, map(decode_retained, retained)):
+    for entry in filter(None, map(decode_past_object, retained)):
         if not entry.record.delete_marker:
             for write in release_blob_group_writes(entry.record_key, entry.record, now_ms):
                 assert isinstance(write, Put | DeleteRange)

@@ -1,4 +1,4 @@
-"""The keeper's job for bucket history, which alternately numbers new changes and expires old ones.
+"""The keeper's job that alternately gives new bucket changes sequence numbers and expires old ones.
 
 Both update a bucket's head record, so running them concurrently would only cause conflicts.
 """
@@ -68,10 +68,10 @@ class BucketHistoryJob:
             sequencer_stalled_seconds=round(self._sequencer.stalled_seconds),
             expiry_stalled_seconds=round(self._expiry.stalled_seconds),
             limit_percents=self._limits.percents,
-            future_seconds=self._find_future_dates(),
+            future_seconds=self._future_dated_buckets(),
         )
 
-    def _find_future_dates(self) -> dict[str, int]:
+    def _future_dated_buckets(self) -> dict[str, int]:
         now_us = self._clock.now_ns() // 1000
         leads = (
             (history.head.bucket, lead_us // 1_000_000)

@@ -1,4 +1,4 @@
-"""Reads and deletes unnumbered changes as key ranges, which costs etcd half as much as by key.
+"""Reads and deletes changes that await sequence numbers by key range, which halves etcd's work.
 
 Changes that are numbered together are nearly always adjacent, because their keys start with their
 time.
@@ -24,15 +24,15 @@ RANGE_DELETE_KEYS_MIN = 16
 _OTHER_KEYS_MAX = 64
 
 
-class PendingRead(NamedTuple):
-    """Unnumbered changes read at `revision`. `neighbors` lists every key in their key range."""
+class PendingBatch(NamedTuple):
+    """Changes that await sequence numbers, read at `revision`, and all keys in their range."""
 
     pending: list[KeyValue]
     neighbors: list[bytes]
     revision: int
 
     def range_deletes(self, some: Sequence[KeyValue]) -> tuple[list[DeleteRange], list[Compare]]:
-        """Return range deletes for the changes `some`, and checks that no key was added to them."""
+        """Return range deletes for these changes, and conditions that no key was added in them."""
         left = {kv.key for kv in some}
         deletes: list[DeleteRange] = []
         compares: list[Compare] = []
@@ -46,7 +46,7 @@ class PendingRead(NamedTuple):
         return [*deletes, *map(DeleteRange, sorted(left))], compares
 
 
-async def read_pending(metastore: Metastore, wanted: Sequence[bytes]) -> PendingRead:
+async def read_pending(metastore: Metastore, wanted: Sequence[bytes]) -> PendingBatch:
     """Read unnumbered changes by key, in the given order. Raises HeadChanged if one is missing."""
     request = Range(min(wanted), max(wanted) + b"\x00", limit=len(wanted) + _OTHER_KEYS_MAX)
     result = await metastore.range(request)
@@ -56,4 +56,4 @@ async def read_pending(metastore: Metastore, wanted: Sequence[bytes]) -> Pending
         if kv is None:
             raise HeadChanged
         found[kv.key] = kv
-    return PendingRead([found[key] for key in wanted], neighbors, result.revision)
+    return PendingBatch([found[key] for key in wanted], neighbors, result.revision)

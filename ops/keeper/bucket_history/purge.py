@@ -25,7 +25,7 @@ from gateway.metadata.history_format.history_records import (
     ChangePage,
     HistoryHead,
     PendingChanges,
-    decode_retained,
+    decode_past_object,
 )
 from gateway.metadata.history_format.rewind_records import RewindRecord, ended_rewinds_prefix
 from gateway.metadata.records import RecordError, decode, encode
@@ -182,7 +182,7 @@ class _Purge:
         return blob_release_writes(retained, self._metadata.now_ms())
 
     def _count_erased(self, erased: Sequence[KeyValue]) -> None:
-        for version in filter(None, map(decode_retained, erased)):
+        for version in filter(None, map(decode_past_object, erased)):
             self._result.records += 1
             self._result.size_bytes += version.record.size_bytes
 

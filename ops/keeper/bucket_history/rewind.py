@@ -33,7 +33,7 @@ from gateway.metadata.history_format.rewind_records import (
 )
 from gateway.metadata.records import ObjectRecord, RecordError, decode
 from gateway.metadata.rewind.planner import ITEMS_PER_CALL, Restore, RestoreItem, RestorePlanner
-from gateway.metadata.rewind.restores import Restorer, RewindSuperseded
+from gateway.metadata.rewind.restores import RewindCommitter, RewindSuperseded
 from gateway.metadata.rewind.rules import WRITING_ACTIONS, RestoreAction
 from gateway.metadata.snapshots import MetadataRebuiltRecord
 from gateway.metadata.store import Metadata
@@ -118,11 +118,11 @@ class Rewinder:
         ):
             if await self._is_rebuild_running():
                 return False
-            more |= await self._advance(running)
+            more |= await self._advance_rewind(running)
         if not more and self._clock.monotonic() >= self._forget_at:
             self._forget_at = self._clock.monotonic() + _CLEANUP_INTERVAL_SECONDS
             if not await self._is_rebuild_running():
-                await self.forget_old_rewinds()
+                await self.delete_old_rewinds()
         return more
 
     async def _is_rebuild_running(self) -> bool:
@@ -130,7 +130,7 @@ class Rewinder:
         (rebuilt,) = await self._metadata.metastore.get_many([keys.METADATA_REBUILT])
         return rebuilt is not None and decode(MetadataRebuiltRecord, rebuilt.value).running
 
-    async def _advance(self, running: KeyValue) -> bool:
+    async def _advance_rewind(self, running: KeyValue) -> bool:
         rewind = await _decode_or_delete(self._metadata.metastore, running)
         if rewind is None:
             return False
@@ -160,14 +160,14 @@ class Rewinder:
         source, destination = await RestorePlanner(self._metadata, rewind.scope).buckets()
         walk = RewindWalk(self._metadata, source, rewind.scope, rewind.generation)
         position = rewind.position or await walk.first_position()
-        restorer = Restorer(
+        restorer = RewindCommitter(
             self._metadata,
             running,
             rewind,
             position.rewind_pass,
             clock=self._clock,
             randomness=self._randomness,
-            has_reduced_width=self._has_reduced_width,
+            has_reduced_width=self._needs_reencoding,
         )
         step = await walk.step(position)
         done = list(step.lost)
@@ -190,14 +190,14 @@ class Rewinder:
     def _with_final_state(self, rewind: RewindRecord, state: str) -> RewindRecord:
         return msgspec.structs.replace(rewind, state=state, ended_us=self._clock.now_ns() // 1000)
 
-    def _has_reduced_width(self, record: ObjectRecord) -> bool:
+    def _needs_reencoding(self, record: ObjectRecord) -> bool:
         layouts = (
             BlobLayout(Scheme(blob.k, blob.m, blob.stripe_size_bytes), blob.size_bytes)
             for blob in blobs_of(record)
         )
         return any(has_too_few_data_shards(record.scheme, one, self._schemes()) for one in layouts)
 
-    async def forget_old_rewinds(self) -> None:
+    async def delete_old_rewinds(self) -> None:
         """Delete finished rewinds that exceed their bucket's retention period or count limit."""
         of_bucket: list[RewindRecord] = []
         async for rewind in iter_ended_rewinds(self._metadata.metastore):
@@ -214,7 +214,7 @@ class Rewinder:
         scope = rewind.scope
         bucket_id = scope.destination_id if rewind.undo_snapshot else scope.bucket_id
         try:
-            history = (await self._metadata.bucket_history.find_bucket(bucket_id)).recorded_history
+            history = (await self._metadata.bucket_history.find_bucket(bucket_id)).history_settings
         except NoSuchBucket:
             return True
         return history is None or rewind.ended_us < self._clock.cutoff_us(history.keep_seconds)

@@ -59,9 +59,9 @@ class RewindWalk:
         return await self._start_pass(RewindPass.FREEING if must_free else RewindPass.ALL)
 
     async def _start_pass(self, rewind_pass: RewindPass) -> RewindPosition:
-        return msgspec.structs.replace(await self._find_start(), rewind_pass=rewind_pass)
+        return msgspec.structs.replace(await self._start_position(), rewind_pass=rewind_pass)
 
-    async def _find_start(self) -> RewindPosition:
+    async def _start_position(self) -> RewindPosition:
         scope, changes = self._scope, self._metadata.bucket_changes
         if scope.is_single_key:
             return RewindPosition(stage=RewindStage.SINGLE_KEY)
@@ -146,7 +146,7 @@ class RewindWalk:
         )
         items = []
         for kv in page.kvs:
-            instant = history_keys.instant_of_retained_key(kv.key)
+            instant = history_keys.instant_of_history_key(kv.key)
             if self._undoes_change_at(instant):
                 key = keys.s3_key_of_record_key(keys.current_key_of_version(kv.key))
                 is_version = position.stage is RewindStage.DELETED_VERSIONS

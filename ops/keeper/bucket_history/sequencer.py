@@ -29,8 +29,8 @@ from ops.keeper.bucket_history.head_updates import (
     HeadWriter,
     head_with_adjusted_totals,
 )
-from ops.keeper.bucket_history.pending_order import PendingOrder
-from ops.keeper.bucket_history.pending_ranges import PendingRead, read_pending
+from ops.keeper.bucket_history.pending_order import ChangeSorter
+from ops.keeper.bucket_history.pending_ranges import PendingBatch, read_pending
 from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
@@ -46,7 +46,7 @@ PAGE_CHANGES = 256
 PAGE_SIZE_BYTES = 64 << 10
 """The size limit of a page of changes. Only the changes of a single commit may exceed it."""
 PARTIAL_PAGE_WAIT_SECONDS = 5.0
-"""How long a bucket's changes stay unnumbered if they are too few to fill a page."""
+"""How long a bucket's changes wait for sequence numbers if they are too few to fill a page."""
 _KEYS_PER_LISTING = 500
 
 log = logging.getLogger("ostraka.keeper.history")
@@ -62,7 +62,7 @@ class _WaitingBucket:
 
     since: float
     changes: int = 0
-    order: PendingOrder | None = None
+    order: ChangeSorter | None = None
     next_number: int = 0
 
 
@@ -113,7 +113,7 @@ class Sequencer:
         return has_backlog
 
     async def _list_next_buckets(self) -> tuple[dict[bytes, int], bool]:
-        """Return some buckets' minimum counts of unnumbered changes, and whether more follow."""
+        """Return a lower bound on the next buckets' pending changes, and whether more follow."""
         end = prefix_end(keys.PENDING_CHANGES)
         page = await self._metastore.range(
             Range(self._position, end, limit=_KEYS_PER_LISTING, keys_only=True)
@@ -130,7 +130,7 @@ class Sequencer:
             after = prefix_end(page.kvs[-1].key[:10])
             self._position = after if after < end else keys.PENDING_CHANGES
         else:  # the last bucket's count is incomplete, so the next step starts with it
-            self._position = history_keys.pending_prefix(counts.popitem()[0])
+            self._position = history_keys.pending_changes_prefix(counts.popitem()[0])
         return counts, self._position != keys.PENDING_CHANGES
 
     async def _try_numbering_changes(self, bucket_id: bytes) -> None:
@@ -168,7 +168,7 @@ class Sequencer:
             or writer.head.next_number != bucket.next_number
             or found.revision < order.revision
         ):
-            order = PendingOrder(self._metastore, bucket_id)
+            order = ChangeSorter(self._metastore, bucket_id)
         batch = await order.next_batch()
         for wanted in split_by_weight(
             batch, history_keys.change_count_of_pending_key, PAGE_CHANGES
@@ -184,7 +184,7 @@ class Sequencer:
             del self._waiting[bucket_id]
 
     async def _write_page(
-        self, writer: HeadWriter, pending: Sequence[KeyValue], read: PendingRead
+        self, writer: HeadWriter, pending: Sequence[KeyValue], read: PendingBatch
     ) -> None:
         changes = tuple(change for kv in pending for change in _decode_pending(kv))
         latest = max(writer.head.latest, *((each.generation, each.time_us) for each in changes))
@@ -194,7 +194,7 @@ class Sequencer:
         if (date_us := max(each.time_us for each in changes)) >= head.latest_date_us:
             head = msgspec.structs.replace(head, latest_date=(date_us, end))
         head = head_with_adjusted_totals(head, changes, 1)
-        put = Put(history_keys.page_key(writer.bucket_id, end), encode(page))
+        put = Put(history_keys.change_page_key(writer.bucket_id, end), encode(page))
         deletes, compares = read.range_deletes(pending)
         try:
             await writer.commit(head, [put, *deletes], compares)

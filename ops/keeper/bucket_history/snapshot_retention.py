@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from operator import attrgetter
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.last_records import find_last_records, is_same_object
+from gateway.metadata.bucket_history.last_records import find_latest_metadata, is_same_object
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.history_format import history_keys
 from gateway.metadata.history_format.history_records import (
@@ -18,7 +18,7 @@ from gateway.metadata.history_format.history_records import (
     Change,
     ChangeKind,
     ChangePage,
-    decode_retained,
+    decode_past_object,
 )
 from gateway.metadata.history_format.instants import Instant
 from ops.keeper.batches import chunks
@@ -33,7 +33,7 @@ async def find_needed_changes(
     page: ChangePage,
     snapshots: Sequence[BucketSnapshotRecord],
 ) -> dict[int, int]:
-    """Map each needed change's index in `page` to the generation of one of the sorted snapshots."""
+    """Map each change that a snapshot needs, by index in `page`, to that snapshot's generation."""
     candidates = [
         (at, generation, key)
         for at, change in enumerate(page.changes if snapshots else ())
@@ -56,7 +56,7 @@ async def find_needed_changes(
             may_end_key = bool(page.kept_for) or page.changes[at].kind is ChangeKind.DELETE
             if _has_other_tags_or_acl(past, _decode_object(found), may_end_key=may_end_key):
                 if past.record_key not in last_keys:
-                    last = await find_last_records(metastore, past)
+                    last = await find_latest_metadata(metastore, past)
                     last_keys[past.record_key] = {each.record_key for each in last}
                 if key in last_keys[past.record_key]:
                     needed[at] = generation
@@ -89,16 +89,16 @@ def _has_other_tags_or_acl(
 
 
 def _decode_object(found: KeyValue | None) -> ObjectEntry | None:
-    entry = None if found is None else decode_retained(found)
+    entry = None if found is None else decode_past_object(found)
     return None if entry is None or entry.record.delete_marker else entry
 
 
 def _first_entry_since(generation: int, retained_key: bytes) -> Range:
-    """Build a read of a key's first old record from snapshot `generation` to `retained_key`."""
+    """Build a query for an object's first history entry after a snapshot, up to `retained_key`."""
     if retained_key.startswith(keys.DELETED_VERSIONS):
         retained_key = history_keys.past_object_key(
             keys.current_key_of_version(retained_key),
-            history_keys.instant_of_retained_key(retained_key),
+            history_keys.instant_of_history_key(retained_key),
         )
     start = retained_key[: -keys.INSTANT_SIZE_BYTES] + Instant(generation, 0).encode()
     return Range(start, retained_key + b"\x00", limit=1)

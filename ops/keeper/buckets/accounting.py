@@ -19,7 +19,7 @@ from gateway.metadata.records import BucketRecord, RecordError, decode
 from gateway.metadata.store import Metadata
 from gateway.metadata.watched_cache import WatchedCache
 from ops.keeper.batches import chunks
-from ops.keeper.buckets.counts import BucketCount, RecountNeeded
+from ops.keeper.buckets.counts import RecountNeeded, UsageCounter
 from ops.keeper.buckets.usage_checkpoint import (
     find_resume_points,
     read_incarnation,
@@ -65,8 +65,8 @@ class BucketAccounting:
         self._metadata = metadata
         self._metastore = metadata.metastore
         self._clock = clock
-        self._counts: dict[bytes, BucketCount] = {}
-        self._uploads: dict[bytes, BucketCount] = {}
+        self._counts: dict[bytes, UsageCounter] = {}
+        self._uploads: dict[bytes, UsageCounter] = {}
         self._unscanned: OrderedDict[bytes, None] = OrderedDict()
         """The ids of the buckets whose scan is incomplete, in the order of their turns."""
         self._changed: dict[bytes, None] = {}
@@ -139,23 +139,23 @@ class BucketAccounting:
             record = None if keys.is_deleted_bucket(name) else _decode_bucket(name, value)
             if record is not None and record.bucket_id == self._bucket_ids.get(name):
                 continue
-            self._stop_count(name)
+            self._untrack_bucket(name)
             if record is not None:
                 if record.bucket_id in self._counts:  # it was undeleted under another name
-                    self._stop_count(self._counts[record.bucket_id].name)
+                    self._untrack_bucket(self._counts[record.bucket_id].name)
                 self._bucket_ids[name] = record.bucket_id
-                self._start_count(record.bucket_id, name, record.owner)
+                self._track_bucket(record.bucket_id, name, record.owner)
         self._bucket_changes.clear()
         self.progress.buckets = len(self._counts)
 
-    def _stop_count(self, name: str) -> None:
+    def _untrack_bucket(self, name: str) -> None:
         if (bucket_id := self._bucket_ids.pop(name, None)) is not None:
             self._counts.pop(bucket_id).forget()
             self._unscanned.pop(bucket_id, None)
             self._changed.pop(bucket_id, None)
 
-    def _start_count(self, bucket_id: bytes, name: str, owner: str) -> None:
-        self._counts[bucket_id] = BucketCount(bucket_id, name, owner, self._uploads)
+    def _track_bucket(self, bucket_id: bytes, name: str, owner: str) -> None:
+        self._counts[bucket_id] = UsageCounter(bucket_id, name, owner, self._uploads)
         self._unscanned[bucket_id] = None
         if self._has_quota(bucket_id):
             self._unscanned.move_to_end(bucket_id, last=False)
@@ -165,7 +165,7 @@ class BucketAccounting:
         return bucket_id in quotas.buckets or self._counts[bucket_id].owner in quotas.accounts
 
     async def _delete_usage_of_deleted_buckets(self) -> None:
-        """Delete the usage of uncounted buckets, once a read confirms that they are gone."""
+        """Delete the usage records of untracked buckets, once a read confirms they are deleted."""
         usage = self._metadata.quotas.usage
         uncounted = [(each, usage[each].bucket) for each in usage.keys() - self._counts.keys()]
         for step in chunks(sorted(uncounted), _BUCKETS_PER_TXN):
@@ -180,7 +180,7 @@ class BucketAccounting:
     # Watching changes
 
     async def _restart_watch(self) -> None:
-        """Restart the watch. Continue the published counts where possible, and recount the rest."""
+        """Restart the metadata watch. Resume from saved usage where possible, or else recount."""
         ended = self._following
         has_crashed = ended is not None and not ended.cancelled() and ended.exception() is not None
         await self._stop_watch()
@@ -204,7 +204,7 @@ class BucketAccounting:
     def _recount(self, bucket_id: bytes) -> None:
         old = self._counts[bucket_id]
         old.forget()
-        self._start_count(bucket_id, old.name, old.owner)
+        self._track_bucket(bucket_id, old.name, old.owner)
 
     async def _stop_watch(self) -> None:
         self._is_watch_live = False
@@ -218,7 +218,7 @@ class BucketAccounting:
             async for batch in self._metastore.watch(
                 start, end, start_revision=start_revision, previous=True
             ):
-                self._apply_batch(batch)
+                self._count_watch_events(batch)
                 if self._clock.monotonic() - self._worked_at > IDLE_SECONDS_MAX:
                     log.info("bucket accounting stops: another keeper is the leader")
                     break
@@ -228,7 +228,7 @@ class BucketAccounting:
             self._is_watch_live = False
             self._watch_changed.set()
 
-    async def _catch_up(self) -> None:
+    async def _wait_for_watch(self) -> None:
         """Wait briefly until the watch has delivered all changes so far.
 
         A watch reports its revision only with a change, so this writes a key in the watched range.
@@ -240,7 +240,7 @@ class BucketAccounting:
                     self._watch_changed.clear()
                     await self._watch_changed.wait()
 
-    def _apply_batch(self, batch: WatchBatch) -> None:
+    def _count_watch_events(self, batch: WatchBatch) -> None:
         for event in batch.events:
             count = self._bucket_count_for_event(event)
             if count is None:
@@ -257,7 +257,7 @@ class BucketAccounting:
         self._is_watch_live = True
         self._watch_changed.set()
 
-    def _bucket_count_for_event(self, event: Event) -> BucketCount | None:
+    def _bucket_count_for_event(self, event: Event) -> UsageCounter | None:
         key = event.kv.key
         if key.startswith(keys.PARTS):
             return self._uploads.get(key[2:18])
@@ -277,12 +277,12 @@ class BucketAccounting:
             return False
         bucket_id = next(iter(self._unscanned))
         count = self._counts[bucket_id]
-        if (request := count.begin()) is not None:
+        if (request := count.begin_page()) is not None:
             try:
                 try:
                     page = await self._metastore.range(request)
                 except BaseException:
-                    count.abandon()
+                    count.end_page()
                     raise
                 count.read(page)
                 count.advance_to_revision(self._revision)
@@ -298,7 +298,7 @@ class BucketAccounting:
         return True
 
     async def _publish_round(self) -> None:
-        """Publish the counts that quotas depend on, and the others and a checkpoint when due."""
+        """Save the usage of buckets with quotas and, when due, other usage and a checkpoint."""
         now = self._clock.monotonic()
         interval = max(
             PUBLISH_ALL_INTERVAL_SECONDS, len(self._changed) * PUBLISH_ALL_SECONDS_PER_BUCKET
@@ -313,20 +313,20 @@ class BucketAccounting:
             await self._save_checkpoint()
 
     async def _publish(self, bucket_ids: Iterable[bytes]) -> None:
-        """Publish these buckets' counts, except those whose scan is ahead of the watch."""
+        """Save these buckets' usage, unless it includes changes that the watch has yet to see."""
         changed = [self._counts[each] for each in bucket_ids if each not in self._unscanned]
         if not all(count.is_fully_scanned_as_of(self._revision) for count in changed):
-            await self._catch_up()
+            await self._wait_for_watch()
         due = [count for count in changed if count.is_fully_scanned_as_of(self._revision)]
         for step in chunks(due, _BUCKETS_PER_TXN):
             await self._publish_due_counts(step)
 
-    async def _publish_due_counts(self, due: Sequence[BucketCount]) -> None:
+    async def _publish_due_counts(self, due: Sequence[UsageCounter]) -> None:
         now_ms = self._clock.now_ms()
         known = await self._metastore.get_many([keys.usage(count.bucket_id) for count in due])
         if not self._is_watch_live:
             return  # it may have ended in the middle of a revision
-        included: list[BucketCount] = []
+        included: list[UsageCounter] = []
         publications: list[CountUpdate] = []
         for count, kv in zip(due, known, strict=True):
             is_replaced = self._counts.get(count.bucket_id) is not count  # by a recount
@@ -364,7 +364,7 @@ class BucketAccounting:
             return
         if revision == self._checkpointed_revision:
             return
-        await self._catch_up()
+        await self._wait_for_watch()
         if not self._is_watch_live:
             return
         revision = self._revision

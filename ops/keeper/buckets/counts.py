@@ -40,7 +40,7 @@ class ObjectTotals(NamedTuple):
     noncurrent_bytes: int
 
 
-def object_totals(count: "UsageRecord | BucketCount") -> ObjectTotals:
+def object_totals(count: "UsageRecord | UsageCounter") -> ObjectTotals:
     return ObjectTotals(count.objects, count.size_bytes, count.noncurrent, count.noncurrent_bytes)
 
 
@@ -74,7 +74,7 @@ class ScanCoverage:
         return self.is_done and self._revisions[-1] <= revision
 
     def advance_to_revision(self, revision: int) -> None:
-        """Merge the pages scanned up to `revision`, once all changes up to it have been counted."""
+        """Forget the revisions of pages scanned up to `revision`, whose changes are all counted."""
         last = bisect_right(self._revisions, revision) - 1
         if last > 0:
             del self._ends[:last], self._revisions[:last]
@@ -92,7 +92,7 @@ class RecountNeeded(Exception):
     """A change arrived without the key's previous value, so the bucket must be recounted."""
 
 
-class BucketCount(msgspec.Struct):
+class UsageCounter(msgspec.Struct):
     """The running usage count of one bucket.
 
     `index` is shared by all buckets, and maps upload ids to their bucket's count.
@@ -101,7 +101,7 @@ class BucketCount(msgspec.Struct):
     bucket_id: bytes
     name: str
     owner: str
-    index: dict[bytes, "BucketCount"]
+    index: dict[bytes, "UsageCounter"]
     objects: int = 0
     size_bytes: int = 0
     noncurrent: int = 0
@@ -127,35 +127,35 @@ class BucketCount(msgspec.Struct):
     @property
     def is_scan_complete(self) -> bool:
         """Whether the initial scan is complete."""
-        return all(coverage.is_done for coverage in self._coverages())
+        return all(coverage.is_done for coverage in self._scan_coverages())
 
     def is_fully_scanned_as_of(self, revision: int) -> bool:
         """Return whether the scan is complete and includes no change after `revision`."""
-        return all(coverage.is_fully_scanned_as_of(revision) for coverage in self._coverages())
+        return all(coverage.is_fully_scanned_as_of(revision) for coverage in self._scan_coverages())
 
-    def begin(self) -> Range | None:
-        """Return the next range to scan, or None at the end. Follow it with `read` or `abandon`."""
+    def begin_page(self) -> Range | None:
+        """Return the next range to scan, or None at the end. Then call `read` or `end_page`."""
         assert self._reading is None
-        coverage = next((one for one in self._coverages() if not one.is_done), None)
+        coverage = next((one for one in self._scan_coverages() if not one.is_done), None)
         if coverage is None:
             return None
         self._reading = coverage
         return Range(coverage.start, coverage.end, limit=PAGE_RECORDS)
 
-    def abandon(self) -> None:
+    def end_page(self) -> None:
         """End the current page read, and count the changes that were buffered during it."""
         self._reading = None
         held, self._held = self._held, []
         for event in held:
             self.apply_change(event)
 
-    def _coverages(self) -> Iterator[ScanCoverage]:
+    def _scan_coverages(self) -> Iterator[ScanCoverage]:
         yield from self._families.values()
         for upload in self.uploads.values():
             yield upload.coverage
 
     def read(self, page: RangeResult) -> None:
-        """Count the page that `begin` requested, then buffered changes. Raises RecountNeeded."""
+        """Count the page from `begin_page`, then buffered changes. Raises RecountNeeded."""
         coverage = self._reading
         assert coverage is not None
         values = [kv.value for kv in page.kvs]
@@ -174,7 +174,7 @@ class BucketCount(msgspec.Struct):
                 for kv in page.kvs:
                     self._add_part(held, kv, 1)
         coverage.read(page)
-        self.abandon()
+        self.end_page()
 
     # Following changes
 
@@ -259,7 +259,7 @@ class BucketCount(msgspec.Struct):
         """Record that all changes up to `revision` have arrived."""
         if self._reading is not None:
             return
-        for coverage in self._coverages():
+        for coverage in self._scan_coverages():
             coverage.advance_to_revision(revision)
 
     def exact_totals(self, revision: int) -> ObjectTotals | None:

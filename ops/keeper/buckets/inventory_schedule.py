@@ -51,7 +51,7 @@ class InventoryReports:
         """The number of records written to reports since the process started."""
 
     async def work(self) -> bool:
-        """Process one page, and return whether the pass continues."""
+        """Write one page of a due inventory report, and return whether more work remains."""
         steps, self._steps = self._steps or self._run_inventory_pass(), None
         async for _ in steps:
             self._steps = steps

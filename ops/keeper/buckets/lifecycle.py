@@ -126,7 +126,7 @@ class Lifecycle:
         self.progress = LifecycleStatus()
 
     async def work(self) -> bool:
-        """Process one page, and return whether the pass continues."""
+        """Apply the rules to one page of records, and return whether more pages remain."""
         steps, self._steps = self._steps or self._run_lifecycle_pass(), None
         async for _ in steps:
             self._steps = steps
@@ -143,7 +143,7 @@ class Lifecycle:
                 try:
                     if not decode(BucketRecord, kv.value).lifecycle:
                         continue
-                    async for _ in self._process_bucket(kv.key[len(keys.BUCKETS) :].decode()):
+                    async for _ in self._apply_bucket_rules(kv.key[len(keys.BUCKETS) :].decode()):
                         yield
                 except (MetadataError, RecordError) as error:
                     log.warning("%s: %s", kv.key, error)
@@ -179,7 +179,7 @@ class Lifecycle:
         self._checkpoint_at = now
 
     def _first_key_to_process(self, family: bytes) -> bytes | None:
-        """Return the first key to process under `family`, or None if the pass is past it."""
+        """Return the key at which to start under the prefix `family`, or None if it is done."""
         begun = self._resume_key
         if begun[2:10] != family[2:10]:  # the saved position is in another bucket
             return family
@@ -188,7 +188,7 @@ class Lifecycle:
         self._resume_key = b""
         return begun
 
-    async def _process_bucket(self, name: str) -> AsyncIterator[None]:
+    async def _apply_bucket_rules(self, name: str) -> AsyncIterator[None]:
         entry = await self._metadata.buckets.read_unchecked(name)
         objects = keys.current_objects_prefix(entry.bucket_id)
         async for page in self._scan_record_pages(entry, objects):
@@ -198,7 +198,7 @@ class Lifecycle:
                 async for _ in self._transition_current(page, staying):
                     yield
         if entry.record.versioning:
-            async for _ in self._process_versions(entry, keys.noncurrent_versions_prefix(objects)):
+            async for _ in self._apply_noncurrent(entry, keys.noncurrent_versions_prefix(objects)):
                 yield
             async for page in self._scan_record_pages(entry, keys.delete_marker_key(objects)):
                 await self._expire_markers(page)
@@ -210,7 +210,7 @@ class Lifecycle:
             yield
 
     async def _scan_record_pages(self, entry: BucketEntry, family: bytes) -> AsyncIterator[_Page]:
-        """Yield pages of the records under `family` that the bucket's rules can affect."""
+        """Yield pages of the records under the key prefix `family` that the rules can affect."""
         start = self._first_key_to_process(family)
         if start is None:
             return
@@ -382,7 +382,7 @@ class Lifecycle:
             change.operations,
         )
 
-    async def _process_versions(self, entry: BucketEntry, family: bytes) -> AsyncIterator[None]:
+    async def _apply_noncurrent(self, entry: BucketEntry, family: bytes) -> AsyncIterator[None]:
         """Expire and transition noncurrent versions. Those of a key are listed newest first."""
         key, succeeded_ms, newer = b"", 0, 0
         async for page in self._scan_record_pages(entry, family):
@@ -536,11 +536,11 @@ class Lifecycle:
         for some in chunks(expired, BATCH_TXNS):
             built = await gather_all(build(entry, version) for version in some)
             txns = [txn for txn in built if txn is not None]
-            if entry.recorded_history is None:
+            if entry.history_settings is None:
                 batches = [[txns[at] for at in positions] for positions in plan_batches(txns)]
                 succeeded = sum([await self._commit(batch) for batch in batches])
             else:  # only `Transactions.run` records changes
-                succeeded = sum(await gather_all(map(self._commit_alone, txns)))
+                succeeded = sum(await gather_all(map(self._commit_unbatched, txns)))
             self.progress.skipped += len(txns) - succeeded
             done += succeeded
         return done
@@ -561,10 +561,10 @@ class Lifecycle:
                         backlog.end(entries, revision)
         except (GarbageBacklogged, OutcomeUnknown):
             # Some may succeed on their own. One that was already applied fails its comparisons.
-            return sum([await self._commit_alone(txn) for txn in batch])
+            return sum([await self._commit_unbatched(txn) for txn in batch])
         return len(batch) - revisions.count(0)
 
-    async def _commit_alone(self, txn: Txn) -> bool:
+    async def _commit_unbatched(self, txn: Txn) -> bool:
         try:
             return (await self._metadata.transactions.run(txn)).succeeded
         except (GarbageBacklogged, OutcomeUnknown):
@@ -572,5 +572,5 @@ class Lifecycle:
 
 
 def _became_current_ms(record: ObjectRecord) -> int:
-    """Return when a version became current, which for uploads and renames is after its date."""
+    """Return when a version became current: after Last-Modified for multipart or renamed ones."""
     return max(record.modified_ms, record.order // 1_000_000)

@@ -66,7 +66,7 @@ class SizeSamples:
         if (known := decode_samples(found)) and not is_size_sample_due(known[-1].at_seconds, now):
             return False
         self._left = list(self._metadata.quotas.usage)
-        await self._delete_other_trends(self._left)
+        await self._delete_stale_trends(self._left)
         if not self._left:
             await self._sample_drives(now)
         return bool(self._left)
@@ -87,7 +87,7 @@ class SizeSamples:
             )
         await write_all(self._metastore, changes)
 
-    async def _delete_other_trends(self, buckets: Collection[bytes]) -> None:
+    async def _delete_stale_trends(self, buckets: Collection[bytes]) -> None:
         """Delete the size trends of all buckets except `buckets`."""
         counted = {keys.size_trend_key(bucket) for bucket in buckets}
         deletions = [

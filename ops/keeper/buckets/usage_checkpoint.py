@@ -75,7 +75,7 @@ async def save_checkpoint(
     _, checked_revision = await read_incarnation(metastore)
     outdated = [
         bucket_id
-        async for bucket_id, usage, _ in _trusted_usage(metastore, incarnation)
+        async for bucket_id, usage, _ in _iter_exact_usage(metastore, incarnation)
         if usage.revision <= revision and totals.get(bucket_id) != object_totals(usage)
     ]
     if len(outdated) > OUTDATED_BUCKETS_MAX:
@@ -92,11 +92,11 @@ async def save_checkpoint(
 
 
 async def find_resume_points(metastore: Metastore, incarnation: int) -> dict[bytes, ResumePoint]:
-    """Return the published counts whose later changes can still be replayed, by bucket id."""
+    """Return, by bucket id, the saved usage totals that can be updated without a rescan."""
     checkpoint = await _read_checkpoint(metastore, incarnation)
     outdated = frozenset(checkpoint.outdated)
     points: dict[bytes, ResumePoint] = {}
-    async for bucket_id, usage, written in _trusted_usage(metastore, incarnation):
+    async for bucket_id, usage, written in _iter_exact_usage(metastore, incarnation):
         is_covered = written <= checkpoint.checked_revision and bucket_id not in outdated
         revision = max(usage.revision, checkpoint.revision if is_covered else 0)
         points[bucket_id] = ResumePoint(object_totals(usage), revision)
@@ -128,7 +128,7 @@ async def _read_checkpoint(metastore: Metastore, incarnation: int) -> UsageCheck
     return checkpoint
 
 
-async def _trusted_usage(
+async def _iter_exact_usage(
     metastore: Metastore, incarnation: int
 ) -> AsyncIterator[tuple[bytes, UsageRecord, int]]:
     """Yield (bucket id, usage, mod_revision) for each exact count made since the last rebuild."""

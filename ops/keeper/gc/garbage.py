@@ -49,7 +49,7 @@ from storage_node.interface import NodeInterface
 GRACE_SECONDS = 30.0
 """The wait before deletion, which lets a gateway that has read a record open its shards."""
 RETENTION_SECONDS = 90.0
-"""The minimum lifetime of a queue entry, for older gateways that do not use write windows."""
+"""How long a queue entry is kept at least, to reject late commits from older gateways."""
 PAGE_ENTRIES = 500
 STEP_ENTRIES_PER_DRIVE = 64
 """A step collects this many queue entries per drive, so that the requests to nodes stay full and
@@ -129,7 +129,7 @@ class GarbageCollector:
         due = await self._exclude_groups_being_read(due)
         if not has_more:
             self._end_pass()
-        await self._in_batches(self._delete_queue_entries, expired)
+        await self._run_in_batches(self._delete_queue_entries, expired)
         deleted = await self._collect(due)
         await self.waiting.update(self._done)
         if self._done:
@@ -137,7 +137,7 @@ class GarbageCollector:
         return deleted or has_more
 
     async def _read_queue(self) -> tuple[list[QueueEntry], list[QueueEntry], bool]:
-        """Read pages until there is enough work for a step.
+        """Read pages of the garbage queue until there are enough entries for one batch of work.
 
         Return the entries to collect, the entries to drop, and whether more pages follow.
         """
@@ -184,14 +184,14 @@ class GarbageCollector:
         return [(kv, entry) for kv, entry in due if kv.key not in read]
 
     async def _groups_being_read(self) -> dict[bytes, int]:
-        """Return the sizes of the groups that long reads are using, by garbage queue key."""
+        """Return the sizes of deleted objects that clients still read, by garbage queue key."""
         reads = iter_keys_with_prefix(self._metastore, keys.LONG_READS, page_keys=PAGE_ENTRIES)
         return {
-            keys.garbage(keys.group_of_long_read(kv.key)): int.from_bytes(kv.value, "big")
+            keys.garbage(keys.group_of_long_read_key(kv.key)): int.from_bytes(kv.value, "big")
             async for kv in reads
         }
 
-    async def _in_batches(
+    async def _run_in_batches(
         self,
         work: Callable[[Sequence[QueueEntry]], Awaitable[None]],
         entries: Sequence[QueueEntry],
@@ -204,12 +204,12 @@ class GarbageCollector:
         claimed: list[Claim] = []
         failed: Exception | None = None
         try:
-            await self._in_batches(lambda batch: self._claim_batch(batch, claimed), due)
+            await self._run_in_batches(lambda batch: self._claim_for_deletion(batch, claimed), due)
         except Exception as error:
             failed = error  # the other claims are still valid
         deleted = await self._delete(claimed)
         for entry, _ in deleted:
-            self._mark_done(entry)
+            self._mark_collected(entry)
         for entry, _ in claimed:
             if not entry.done:
                 entry.first_seen = self._clock.monotonic()  # try again after another grace period
@@ -218,7 +218,7 @@ class GarbageCollector:
             raise failed
         return bool(deleted)
 
-    async def _claim_batch(self, batch: Sequence[QueueEntry], claimed: list[Claim]) -> None:
+    async def _claim_for_deletion(self, batch: Sequence[QueueEntry], claimed: list[Claim]) -> None:
         """Block further use of these garbage entries' blobs, and add the successes to `claimed`."""
         plans = await asyncio.gather(
             *(self._plan_claim(kv, entry) for kv, entry in batch), return_exceptions=True
@@ -271,7 +271,7 @@ class GarbageCollector:
             )
             # An aborted upload still has part records, which would keep its blobs in use.
             await delete_part_records(self._metastore, kv.key[len(keys.GARBAGE) :])
-            self._mark_done(entry)
+            self._mark_collected(entry)
             return None
         if not record.group or record.claimed:
             return record, None
@@ -279,13 +279,13 @@ class GarbageCollector:
         txn = await claim(self._metastore, record.group, record.owner_key, now_ms=now_ms)
         if txn is None:
             # Another record uses the group. The last record to be deleted queues it again.
-            self._mark_done(entry)
+            self._mark_collected(entry)
             return None
         # If the group was queued again since the page was read, its grace period starts again.
         unchanged = key_unchanged_condition(kv.key, kv.mod_revision)
         return record, Txn((*txn.compares, unchanged), txn.success)
 
-    def _mark_done(self, entry: GarbageEntryState) -> None:
+    def _mark_collected(self, entry: GarbageEntryState) -> None:
         entry.done = True
         self._done += 1
 

@@ -97,7 +97,7 @@ async def delete_blobs(
 async def _find_on_likely_drives(
     nodes: Mapping[str, NodeInterface], widths: Mapping[BlobId, int], topology: ShardPlacementSource
 ) -> FoundShards:
-    """Return the shards of the blobs that are complete on their likely drives, without spares."""
+    """Find the blobs whose shards are all on their expected drives, with none on a spare drive."""
     lookups: dict[str, list[tuple[DriveId, BlobId]]] = {}
     expected: dict[BlobId, dict[DriveId, str]] = {}
     offline = topology.offline

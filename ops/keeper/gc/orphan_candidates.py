@@ -1,4 +1,4 @@
-"""Rules out the blobs that are in use or queued as garbage, with batched metadata reads.
+"""Narrows the search for orphans by ruling out used and garbage blobs with batched reads.
 
 Nearly every blob is ruled out by one envelope and one record. The rest are *candidates*, which
 `OrphanSearch` examines with all their shards.
@@ -16,11 +16,11 @@ from placement.metastore.pages import get_all
 from storage_node.formats.shard import ShardEnvelope
 
 KEYS_PER_READ = 120
-"""The most blobs that `CandidateFilter.keep_candidates` checks in one call."""
+"""The most blobs that `OrphanPrefilter.possible_orphans` checks in one call."""
 
 
-class CandidateFilter:
-    """Rules out blobs that are clearly not orphans, from the envelope of one shard of each."""
+class OrphanPrefilter:
+    """Rules out blobs that are clearly not orphans, using one shard's header for each blob."""
 
     def __init__(
         self,
@@ -28,22 +28,20 @@ class CandidateFilter:
         lists_blob: uploads.PartTableCheck | None,
         claimed: Collection[bytes],
     ) -> None:
-        """`claimed` holds the blob groups that the sweep itself has put into the garbage queue."""
+        """`claimed` identifies the blobs that the orphan sweep itself has queued as garbage."""
         self._metastore = metastore
         self._lists_blob = lists_blob
         self._claimed = claimed
 
-    async def keep_candidates(self, envelopes: Sequence[ShardEnvelope]) -> list[ShardEnvelope]:
-        """Return the envelopes that are neither clearly in use nor queued as garbage."""
+    async def possible_orphans(self, envelopes: Sequence[ShardEnvelope]) -> list[ShardEnvelope]:
+        """Return the shard headers of blobs that are neither clearly used nor queued as garbage."""
         left = list(envelopes)
-        for drop in (self._drop_used_by_owner_record, self._drop_referenced, self._drop_queued):
+        for drop in (self._exclude_used_by_owner, self._exclude_referenced, self._exclude_garbage):
             if left:
                 left = await drop(left)
         return [envelope for envelope in left if not await self._is_uploaded_part(envelope)]
 
-    async def _drop_used_by_owner_record(
-        self, envelopes: list[ShardEnvelope]
-    ) -> list[ShardEnvelope]:
+    async def _exclude_used_by_owner(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
         owners = await self._metastore.get_many([_likely_owner_key(each) for each in envelopes])
         return [
             envelope
@@ -51,8 +49,8 @@ class CandidateFilter:
             if owner is None or not await self._refers_to_blob(owner, envelope)
         ]
 
-    async def _drop_referenced(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
-        """Drop the blobs that a noncurrent version, a copy, a renamed object or history uses."""
+    async def _exclude_referenced(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
+        """Filter out the blobs used by a noncurrent version, copy, renamed object or history."""
         prefixes = [keys.group_references_prefix(envelope.group) for envelope in envelopes]
         references = await self._metastore.read(
             [Range(prefix, prefix_end(prefix), limit=1, keys_only=True) for prefix in prefixes]
@@ -70,8 +68,8 @@ class CandidateFilter:
         }
         return [envelope for envelope in envelopes if envelope not in used]
 
-    async def _drop_queued(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
-        """Drop the blobs that the garbage collector will delete."""
+    async def _exclude_garbage(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
+        """Return `envelopes` without the blobs that are already queued for garbage collection."""
         names = sorted(
             {name for e in envelopes for name in (e.blob, e.group) if name not in self._claimed}
         )
@@ -95,7 +93,7 @@ class CandidateFilter:
             return False
 
     async def _refers_to_blob(self, user: KeyValue, envelope: ShardEnvelope) -> bool:
-        """Return whether the record `user` refers to the envelope's blob, group and owner."""
+        """Return whether the metadata record `user` matches the blob that `envelope` describes."""
         blob = envelope.blob
         try:
             if user.key.startswith(keys.SNAPSHOT_PARTS):

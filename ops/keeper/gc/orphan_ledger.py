@@ -46,9 +46,9 @@ class SuspectRecord(Record, frozen=True, kw_only=True):
     """A blob that may be an orphan and is not quarantined yet. Every pass examines it again."""
 
     checked_until_ms: int
-    """The time before which all blobs had been checked when the sweep found this one."""
+    """When the sweep found this blob, it had checked all blobs written before this time."""
     has_arrived: bool = False
-    """True if the blob was among a drive's new shards, and False if only the full scan found it."""
+    """True if the blob was in a drive's list of new shards, False if only a full scan found it."""
 
 
 class SweepState(Record, frozen=True, kw_only=True):
@@ -60,7 +60,7 @@ class SweepState(Record, frozen=True, kw_only=True):
     halted_orphans: int = 0
     """How many unexplained orphans made the last pass stop, or 0 if it did not stop."""
     resumed: bool = False
-    """True if an operator has accepted all existing orphans, however many there are."""
+    """True if an operator has let a halted sweep quarantine all orphans, however many there are."""
     reclaimed_early_blobs: int = 0
     """The number of blobs recently deleted before their retention time ended, to free space."""
     reclaimed_early_at_seconds: float = 0.0
@@ -68,7 +68,7 @@ class SweepState(Record, frozen=True, kw_only=True):
     """Where the sweep continues. If None, as from an earlier release, a full scan begins."""
 
 
-class StateChanged(Exception):
+class SweepStateChanged(Exception):
     """Another process has changed the sweep's state, so the current pass must be abandoned."""
 
 
@@ -81,10 +81,10 @@ class SweepStateStore:
         self._revision: int | None = None
         self.saved = SweepState()
         self._counted_until: float | None = None
-        """The monotonic time up to which running time is saved, or None while it is paused."""
+        """The monotonic time up to which orphans' aging is saved, or None if aging is paused."""
 
     async def refresh(self) -> bool:
-        """Read the sweep's state and resume its clock. Return whether another process wrote it."""
+        """Read the sweep's state and resume aging orphans. Return whether another process wrote."""
         self.saved, revision = await read_sweep_state(self._metastore)
         has_changed, self._revision = revision != self._revision, revision
         if has_changed or self._counted_until is None:
@@ -96,7 +96,7 @@ class SweepStateStore:
         self._counted_until = None
 
     async def save(self, state: SweepState, *, advances_clock: bool = False) -> SweepState:
-        """Save the state and return it as it was saved. Raises StateChanged."""
+        """Save the state and return it as it was saved. Raises SweepStateChanged."""
         assert self._revision is not None
         counted_until = self._counted_until
         if advances_clock and counted_until is not None:
@@ -106,7 +106,7 @@ class SweepStateStore:
         if state != self.saved:
             revision = await write_sweep_state(self._metastore, state, self._revision)
             if revision is None:
-                raise StateChanged
+                raise SweepStateChanged
             self.saved, self._revision, self._counted_until = state, revision, counted_until
         return state
 
@@ -151,7 +151,7 @@ async def read_ledger(metastore: Metastore, state: SweepState) -> OrphanLedger:
             invalid.append(blob)
         else:
             quarantined[blob] = entry.at_seconds
-    await remove_entries(metastore, invalid)
+    await unquarantine(metastore, invalid)
     # A damaged record counts as just found by the full scan.
     just_found = SuspectRecord(checked_until_ms=state.checked_until_ms)
     suspects = {
@@ -177,12 +177,14 @@ async def write_suspects(
     await write_all(metastore, operations)
 
 
-async def add_entries(metastore: Metastore, blobs: Iterable[BlobId], at_seconds: float) -> None:
+async def add_to_quarantine(
+    metastore: Metastore, blobs: Iterable[BlobId], at_seconds: float
+) -> None:
     value = encode(QuarantineRecord(at_seconds=at_seconds))
     await write_all(metastore, [Put(keys.QUARANTINE + blob, value) for blob in blobs])
 
 
-async def remove_entries(metastore: Metastore, blobs: Iterable[BlobId]) -> None:
+async def unquarantine(metastore: Metastore, blobs: Iterable[BlobId]) -> None:
     """Remove blobs from the quarantine list, because they were deleted or are in use again."""
     await write_all(metastore, [DeleteRange(keys.QUARANTINE + blob) for blob in blobs])
 
@@ -199,6 +201,6 @@ async def resume_sweep(metastore: Metastore) -> None:
             return
 
 
-def accept_orphans() -> Put:
+def accept_orphans_put() -> Put:
     """Return a write that lets the sweep quarantine all orphans, and restarts their retention."""
     return Put(keys.SWEEP, encode(SweepState(resumed=True)))

@@ -21,7 +21,7 @@ log = logging.getLogger("ostraka.keeper.sweep")
 
 
 def leaving_drives(view: PlacementView) -> frozenset[DriveId]:
-    """Return the drives that are draining or out."""
+    """Return the drives that are draining or declared permanently lost."""
     drives = view.placement.map.drives
     return frozenset(drive.drive_id for drive in drives if drive.state is not DriveState.UP)
 

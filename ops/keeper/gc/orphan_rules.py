@@ -13,7 +13,7 @@ from storage_node.interface import DriveCondition, DriveReport
 RETENTION_HOURS = 72.0
 RETENTION_HOURS_MAX = 8760
 QUARANTINED_BLOBS_MAX = 100_000
-"""The most quarantined orphans, and the most possible ones. Further orphans wait for room."""
+"""The size limit of the lists of quarantined and of suspected orphans. Others wait for room."""
 RECENT_ORPHANS_PER_DRIVE_MAX = 200
 """The number of new orphans per drive and pass that failed writes can plausibly leave."""
 OLD_ORPHANS_PER_DRIVE_MAX = 5
@@ -65,7 +65,7 @@ class OrphanCount(msgspec.Struct):
 
 
 def was_seen_in_use(envelope: ShardEnvelope, checked_until_ms: int) -> bool:
-    """Return whether the sweep once saw an orphan in use, so that no failed write explains it.
+    """Return whether an earlier sweep saw this orphan in use, which rules out a failed write.
 
     When the orphan was found, the sweep had checked all blobs written before `checked_until_ms`.
     """

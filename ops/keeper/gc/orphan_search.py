@@ -15,7 +15,7 @@ from gateway.metadata.multipart import uploads
 from gateway.metadata.transactions.blob_groups import claim, confirm_garbage_claims
 from ops.keeper.batches import chunks
 from ops.keeper.blob_usage import BlobUsage, claim_snapshot_part, look_up_blob_usage
-from ops.keeper.gc.orphan_candidates import KEYS_PER_READ, CandidateFilter
+from ops.keeper.gc.orphan_candidates import KEYS_PER_READ, OrphanPrefilter
 from ops.keeper.gc.orphan_shards import ListedBlobs, ListedShard, delete_shards, read_envelopes
 from ops.keeper.part_tables import PartTableCache
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes, correct_envelopes
@@ -45,7 +45,7 @@ class NotOrphanReason(Enum):
 
 
 class OrphanSearch:
-    """The envelope reads, metadata queries and deletions of one pass of the sweep."""
+    """Identifies and deletes orphans in one sweep, by checking shard headers against metadata."""
 
     def __init__(
         self,
@@ -54,14 +54,14 @@ class OrphanSearch:
         clock: Clock,
         tables: PartTableCache | None,
     ) -> None:
-        """Without the cache `tables`, every part of an object with a part table counts as used."""
+        """Without the part list cache `tables`, all parts of large multipart objects are kept."""
         self._metastore = metastore
         self._part_table_check = None if tables is None else tables.lists_blob
         self._nodes = nodes
         self._clock = clock
         self._claimed: set[bytes] = set()
         """The blob groups that this pass is deleting. No record can start to use them."""
-        self._filter = CandidateFilter(metastore, self._part_table_check, self._claimed)
+        self._filter = OrphanPrefilter(metastore, self._part_table_check, self._claimed)
         self._queries = asyncio.Semaphore(CONCURRENT_QUERIES_MAX)
         self.corrected = 0
         """The number of shards rewritten because their envelope named the wrong owning record."""
@@ -78,12 +78,12 @@ class OrphanSearch:
             else:
                 envelopes.append(envelope)
         batches = list(chunks(envelopes, KEYS_PER_READ))
-        for left in await self._map_concurrently(self._filter.keep_candidates, batches):
+        for left in await self._map_concurrently(self._filter.possible_orphans, batches):
             candidates += [envelope.blob for envelope in left]
         return sorted(map(BlobId, candidates))
 
     async def still_unused(self, blobs: ListedBlobs) -> set[BlobId]:
-        """Return the blobs that one shard each shows as unused. Deletion needs a full check."""
+        """Return the blobs that seem unused, judging by one shard each. Too weak for deletion."""
         read = await read_envelopes(self._nodes, [shards[0] for shards in blobs.values()])
         envelopes = [e for found in read.values() if (e := _undisputed_envelope(found)) is not None]
         usages = await self._map_concurrently(self._usage, envelopes)
@@ -103,11 +103,11 @@ class OrphanSearch:
         """
         read = await read_envelopes(self._nodes, [s for shards in blobs.values() for s in shards])
         verdicts = await self._map_concurrently(
-            lambda found: self._evaluate(found, min_age_seconds), read.values()
+            lambda found: self._classify_blob(found, min_age_seconds), read.values()
         )
         return dict(zip(read, verdicts, strict=True))
 
-    async def _evaluate(
+    async def _classify_blob(
         self, found: BlobEnvelopes, min_age_seconds: float
     ) -> BlobEnvelopes | NotOrphanReason:
         usages = [await self._usage(group[0].envelope) for group in found.by_owner]
@@ -185,7 +185,7 @@ class OrphanSearch:
     async def _correct_minority_envelopes(
         self, found: BlobEnvelopes, usages: Sequence[BlobUsage]
     ) -> None:
-        """Rewrite the shards that name another owner than most do, preferring owners in use."""
+        """Fix shard headers that disagree with most on the owning record. Prefer records in use."""
         groups = found.by_owner
         used = [
             group for group, usage in zip(groups, usages, strict=True) if usage is BlobUsage.USED
@@ -208,7 +208,7 @@ class OrphanSearch:
             self.corrected += corrected
 
     async def _usage(self, envelope: ShardEnvelope) -> BlobUsage:
-        """Look up whether the owner named in the envelope uses the blob."""
+        """Look up whether the metadata record named in a shard's header still uses the blob."""
         if envelope.group in self._claimed:
             return BlobUsage.ORPHAN
         return await look_up_blob_usage(
@@ -220,7 +220,7 @@ class OrphanSearch:
 
 
 def _undisputed_envelope(found: BlobEnvelopes) -> ShardEnvelope | None:
-    """Return a blob's envelope if all its shards are readable and agree on the owner, else None."""
+    """Return a blob's shard header if all are readable and name the same owning record, or None."""
     if found.unread or (len(found.shards) > 1 and len(found.by_owner) > 1):
         return None
     shard, envelope = found.shards[0].shard, found.shards[0].envelope

@@ -1,4 +1,4 @@
-"""Locates shards and reads their envelopes for the sweep, many at a time and on all drives."""
+"""Locates shards and reads their headers (envelopes) in batches, for the orphan sweep."""
 
 import logging
 from collections import Counter, defaultdict
@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from ops.keeper.batches import chunks
-from ops.keeper.repair.blob_envelopes import BlobEnvelopes, StoredShard, decode_stat
+from ops.keeper.repair.blob_envelopes import BlobEnvelopes, StoredShard, shard_from_stat
 from placement.ids import BlobId, DriveId
 from placement.runtime.supervised_tasks import gather_all
 from storage_node.interface import NodeInterface, ShardId, ShardOutcome
@@ -44,7 +44,7 @@ async def locate_shards(nodes: Mapping[str, NodeInterface], blobs: Sequence[Blob
 async def read_envelopes(
     nodes: Mapping[str, NodeInterface], shards: Iterable[ListedShard]
 ) -> dict[BlobId, BlobEnvelopes]:
-    """Read the envelopes of the shards, and report damaged shards to their nodes.
+    """Read the shards' headers (envelopes), and report damaged shards to their nodes.
 
     A blob is left out if all of the given shards have been deleted since they were listed.
     """
@@ -53,7 +53,7 @@ async def read_envelopes(
         by_drive[listed.node, listed.drive].append(listed.shard)
     read: dict[BlobId, list[StoredShard]] = defaultdict(list)
     await gather_all(
-        _read_drive(nodes[name], drive, some, read)
+        _read_drive_envelopes(nodes[name], drive, some, read)
         for (name, drive), wanted in by_drive.items()
         for some in chunks(wanted, SHARDS_PER_CALL)
     )
@@ -65,7 +65,7 @@ async def read_envelopes(
     }
 
 
-async def _read_drive(
+async def _read_drive_envelopes(
     node: NodeInterface,
     drive: DriveId,
     shards: Sequence[ShardId],
@@ -79,7 +79,7 @@ async def _read_drive(
             missing.append(shard)
             continue
         readable = read.setdefault(shard.blob, [])
-        if (stored := await decode_stat(node, drive, shard, result)) is not None:
+        if (stored := await shard_from_stat(node, drive, shard, result)) is not None:
             readable.append(stored)
         elif result is not ShardOutcome.DRIVE_FAILED:
             log.warning("shard %d of blob %s has a damaged header", shard.index, shard.blob.hex())

@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping
 from gateway.objects.store import ObjectStore
 from ops.keeper.gc.orphan_findings import OrphanFindings
 from ops.keeper.gc.orphan_ledger import (
-    StateChanged,
     SweepState,
+    SweepStateChanged,
     SweepStateStore,
     read_ledger,
     read_sweep_state,
@@ -37,7 +37,7 @@ POLL_SECONDS = 5.0
 EARLY_PASS_GAP_SECONDS = 30.0
 """Minimum time between passes that a full or draining drive triggers."""
 DISPUTED_BLOBS_SHOWN_MAX = 10
-"""Maximum number of disputed blobs that the status names."""
+"""The most blobs that the status lists because their shards disagree on the owning record."""
 
 log = logging.getLogger("ostraka.keeper.sweep")
 
@@ -53,7 +53,7 @@ class Sweep:
         clock: Clock,
         objects: ObjectStore | None = None,
     ) -> None:
-        """Without `objects`, every part of an object with a part table counts as used."""
+        """Without `objects` to read large multipart objects' part lists, their parts are kept."""
         self._store = SweepStateStore(metastore, clock)
         self._context = SweepContext(metastore, nodes, view, clock, self._store)
         self._clock = clock
@@ -66,7 +66,7 @@ class Sweep:
         self.scanned_shards = 0
         self._pass: SweepPass | None = None
         self._ended_state: SweepState | None = None
-        """The state at the end of the previous pass, which an idle pass does not save."""
+        """The sweep's state after its previous pass, kept here since idle passes do not save it."""
         self._ended_at: float | None = None
         """When the previous pass ended, or None if the sweep has more to do at once."""
         self._swept_epoch = 0
@@ -106,7 +106,7 @@ class Sweep:
         current = current or await self._begin_pass(state or self._store.saved)
         try:
             has_more = await current.run_step()
-        except StateChanged:
+        except SweepStateChanged:
             return True
         except NodeTooOld:
             log.info("the sweep waits until all nodes are upgraded")
@@ -114,7 +114,7 @@ class Sweep:
             self._ended_at, self._drives_to_revisit = self._clock.monotonic(), set()
             return False
         finally:
-            self._report_step(current)
+            self._add_to_totals(current)
         if has_more:
             self._pass = current
         else:
@@ -140,7 +140,7 @@ class Sweep:
         # Shards from before a node's start have no known age, so this process's uptime counts too.
         return GRACE_SECONDS if self._clock.monotonic() - self._started >= GRACE_SECONDS else None
 
-    def _report_step(self, current: SweepPass) -> None:
+    def _add_to_totals(self, current: SweepPass) -> None:
         """Add a pass's counters to the sweep's totals, and reset them."""
         progress, state = self.progress, current.state
         self.scanned_shards += current.scanned_shards

@@ -122,7 +122,7 @@ class NewShardReader:
 
 
 class ScanPage(msgspec.Struct, frozen=True):
-    """A page of `shard_count` shards with blob ids below `end`, and those of them to be read."""
+    """A page of a full scan: `shard_count` shards with blob ids below `end`, and which to read."""
 
     to_read: list[ListedShard]
     shard_count: int

@@ -25,8 +25,8 @@ from ops.keeper.gc.orphan_ledger import (
     SuspectRecord,
     SweepState,
     SweepStateStore,
-    add_entries,
-    remove_entries,
+    add_to_quarantine,
+    unquarantine,
     write_suspects,
 )
 from ops.keeper.gc.orphan_moves import drained_drives, leaving_drives, move_off_leaving_drives
@@ -104,9 +104,9 @@ class SweepPass:
         """The state as of the last save, or of the end of the pass."""
         self._position = self._initial_position()
         self._stages: deque[Callable[[], Awaitable[None]]] = deque([self._check_new_shards])
-        self._stages += _in_batches(findings.review_suspects, list(ledger.suspects))
-        self._stages += _in_batches(findings.review_quarantined, list(ledger.quarantined))
-        self._stages += [self._check_drained_drives, self._scan, self._update_ledger]
+        self._stages += _batched_calls(findings.review_suspects, list(ledger.suspects))
+        self._stages += _batched_calls(findings.review_quarantined, list(ledger.quarantined))
+        self._stages += [self._check_drained_drives, self._scan, self._update_quarantine]
         self.scanned_shards = 0
         self.has_halted = False
         self.has_updated_ledger = False
@@ -158,7 +158,7 @@ class SweepPass:
             self._stages.appendleft(self._check_new_shards)
 
     async def _check_drained_drives(self) -> None:
-        """Check the shards left on drained drives, which the full scan may have seen as garbage."""
+        """Check drained drives for orphans, which the full scan may have skipped as garbage."""
         shards = await list_shards_on_drained_drives(
             self._context.nodes, self._drives, self.drives_with_leftovers
         )
@@ -176,14 +176,14 @@ class SweepPass:
         allowed_seconds = sweep_plan.SCAN_SECONDS_PER_PASS[max(self._position.urgency, least)]
         until = min(self._step_until, began + allowed_seconds - self._scan_seconds)
         overflow = self.findings.overflow
-        await gather_all(self._scan_lane(n, until) for n in range(len(self._position.cursors)))
+        await gather_all(self._scan_id_range(n, until) for n in range(len(self._position.cursors)))
         overflow = self._position.overflow + self.findings.overflow - overflow
         self._position = replace(self._position, overflow=overflow)
         self._scan_seconds += self._clock.monotonic() - began
         if self._scan_seconds < allowed_seconds and not sweep_plan.is_scan_complete(self._position):
             self._stages.appendleft(self._scan)
 
-    async def _scan_lane(self, lane: int, until: float) -> None:
+    async def _scan_id_range(self, lane: int, until: float) -> None:
         shards, drives = self._drives.shards, len(self._drives.reports)
         is_small = shards <= sweep_plan.SMALL_STORE_SHARDS_PER_DRIVE * drives
         width = sweep_plan.page_id_range_width(drives, shards)
@@ -194,7 +194,7 @@ class SweepPass:
             candidates = await self.search.find_candidates(page.to_read)
             await self.findings.add_candidates(candidates, record)
             self.scanned_shards += page.shard_count
-            self._position = sweep_plan.advance_lane(self._position, lane, page.end)
+            self._position = sweep_plan.advance_cursor(self._position, lane, page.end)
             if self._must_halt or self._clock.monotonic() >= until:
                 return
 
@@ -220,7 +220,7 @@ class SweepPass:
 
     # -- Acting on the findings --
 
-    async def _update_ledger(self) -> None:
+    async def _update_quarantine(self) -> None:
         """Quarantine new orphans, save the state, and plan the deletions and moves."""
         findings, store = self.findings, self._context.store
         is_complete = sweep_plan.is_scan_complete(self._position)
@@ -248,8 +248,8 @@ class SweepPass:
                 early.append(blob)
             elif not self._leaving.isdisjoint(orphan.drives):
                 to_move.append(blob)
-        self._stages += _in_batches(self._delete, expired)
-        self._stages += _in_batches(partial(self._delete, is_early=True), early)
+        self._stages += _batched_calls(self._delete, expired)
+        self._stages += _batched_calls(partial(self._delete, is_early=True), early)
         self._stages += [partial(self._move_off_leaving_drives, blob) for blob in to_move]
 
     def _has_nothing_to_save(self) -> bool:
@@ -268,11 +268,11 @@ class SweepPass:
         """Release quarantined blobs that are no longer orphans, and add new ones up to a limit."""
         findings, metastore = self.findings, self._context.metastore
         outdated = [blob for blob in self._ledger.quarantined if blob not in findings.quarantined]
-        await remove_entries(metastore, outdated)
+        await unquarantine(metastore, outdated)
         ready = findings.new.keys() if is_all_counted else findings.from_failed_writes
         room = max(orphan_rules.QUARANTINED_BLOBS_MAX - len(findings.quarantined), 0)
         added = sorted(ready)[:room]
-        await add_entries(metastore, added, self.state.clock_seconds)
+        await add_to_quarantine(metastore, added, self.state.clock_seconds)
         for blob in added:
             findings.quarantined[blob] = findings.new.pop(blob)
             del findings.suspects[blob]
@@ -305,7 +305,7 @@ class SweepPass:
         deleted = await self.findings.delete(await self.findings.confirm(blobs))
         for blob in deleted:
             del self.findings.quarantined[blob]
-        await remove_entries(self._context.metastore, deleted)
+        await unquarantine(self._context.metastore, deleted)
         if is_early and deleted:
             log.warning(
                 "%d orphans were deleted early because a drive is low on space", len(deleted)
@@ -322,14 +322,14 @@ class SweepPass:
             await move_off_leaving_drives(orphan, self._context.view(), self._context.nodes)
 
     async def _save(self, *, advances_clock: bool = False) -> None:
-        """Save the possible orphans first, and then the sweep's position. Raises StateChanged."""
+        """Save the possible orphans first, and then the sweep's position. Raises SweepStateChanged."""
         await write_suspects(self._context.metastore, self._ledger.suspects, self.findings.suspects)
         self._ledger.suspects = dict(self.findings.suspects)
         state = replace(self.state, position=self._position)
         self.state = await self._context.store.save(state, advances_clock=advances_clock)
 
 
-def _in_batches(
+def _batched_calls(
     stage: Callable[[Sequence[BlobId]], Awaitable[None]], blobs: Sequence[BlobId]
 ) -> list[Callable[[], Awaitable[None]]]:
     return [partial(stage, some) for some in chunks(blobs, BATCH_BLOBS)]

@@ -1,4 +1,4 @@
-"""The sweep's position, and the rules for how fast its full scan proceeds. Pure.
+"""Tracks the orphan sweep's progress through all blob ids, and sets its pace. No I/O.
 
 A full scan walks all blob ids. It is spread over as many passes as it needs. Neighboring ids are on
 the same few drives, so the ids are divided into *lanes*, which are walked at the same time.
@@ -17,7 +17,7 @@ PAGE_SHARDS = 3000
 """The number of shards, on all drives together, in one page of the sweep's full scan."""
 PAGE_SHARDS_PER_DRIVE = 250
 SMALL_STORE_SHARDS_PER_DRIVE = 1000
-"""Up to this size, a scan reads the envelope of every shard instead of one per blob."""
+"""Up to this many shards per drive, a scan reads every shard's header instead of one per blob."""
 _ID_SIZE_BYTES = 16
 _BLOB_ID_SPACE_SIZE = 1 << 8 * _ID_SIZE_BYTES
 
@@ -89,7 +89,7 @@ def next_page(position: SweepPosition, lane: int, width: int) -> tuple[bytes, by
     return start, min(_encode_id(int.from_bytes(start, "big") + width), lane_end)
 
 
-def advance_lane(position: SweepPosition, lane: int, cursor: bytes) -> SweepPosition:
+def advance_cursor(position: SweepPosition, lane: int, cursor: bytes) -> SweepPosition:
     cursors = position.cursors
     return replace(position, cursors=(*cursors[:lane], cursor, *cursors[lane + 1 :]))
 

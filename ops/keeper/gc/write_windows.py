@@ -43,18 +43,18 @@ class WriteWindowTracker:
         self._open = found.kvs
 
     def closed_since(self, revision: int) -> bool:
-        """Return whether every write window that was open at `revision` has closed."""
+        """Return whether all writes that were in progress at `revision` are too late to commit."""
         return bool(self._open) and self._open[0].create_revision > revision
 
     async def advance(self) -> None:
-        """Open a new write window if the newest is old enough, and close all but the two newest."""
+        """Open a new period for blob commits if one is due, and close all but the two newest."""
         if self._clock.monotonic() - self._seen_at < WINDOW_SECONDS:
             return
         number = 1
         preconditions: tuple[Compare, ...] = (absent(keys.WRITE_WINDOWS_STARTED),)
         if self._open:
             newest = self._open[-1]
-            number = keys.window_number(newest.key) + 1
+            number = keys.write_window_number(newest.key) + 1
             preconditions = (key_unchanged_condition(newest.key, newest.mod_revision),)
         closing = tuple(DeleteRange(kv.key) for kv in self._open[:-1])
         opening = [Put(keys.write_window_key(number), b"\x01")]

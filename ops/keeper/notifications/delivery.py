@@ -48,7 +48,7 @@ QUEUED_EVENTS_MAX: Final = 100_000
 _DROP_BATCH_EVENTS: Final = 10_000
 _PAGE_KEYS: Final = 100
 _SEQUENCER_REVISION_BITS: Final = 48
-"""An event's S3 `sequencer` has the revision in this many low bits, and the incarnation above."""
+"""An event's `sequencer` has the revision in this many low bits, below the metadata generation."""
 
 log = logging.getLogger("ostraka.keeper.notifications")
 
@@ -88,7 +88,7 @@ class EventDelivery:
 
     @property
     def waiting(self) -> int:
-        """The number of queued events, as of each destination's last round."""
+        """The number of queued events, as of each destination's last delivery attempt."""
         return sum(each.waiting for each in self.deliveries.values())
 
     def status(self) -> NotificationsStatus:
@@ -110,12 +110,12 @@ class EventDelivery:
         return await self._rounds.wait()
 
     async def close(self) -> None:
-        """Cancel the running rounds. The next leader sends their events again."""
+        """Cancel the running deliveries. The job's next leader sends their events again."""
         await self._rounds.close()
 
     async def _destinations_with_events(self) -> list[str]:
         queues = await list_key_groups_with_prefix(
-            self._metastore, keys.EVENTS, keys.queue_of_event, page_keys=_PAGE_KEYS
+            self._metastore, keys.EVENTS, keys.queue_prefix_of_event, page_keys=_PAGE_KEYS
         )
         return [queue[len(keys.EVENTS) : -1].decode() for queue in queues]
 
@@ -126,7 +126,7 @@ class EventDelivery:
             destination = await self._metadata.destinations.read(name)
         # the events are delivered once an operator replaces the destination
         except RecordError as error:
-            await self._drop_excess(name, delivery)
+            await self._trim_full_queue(name, delivery)
             return self._record_failure(name, delivery, str(error), progressed=False)
         if destination is None:  # deleted, although bucket rules may still name it
             removed = await delete_first_keys(self._metastore, events, _DROP_BATCH_EVENTS)
@@ -141,7 +141,7 @@ class EventDelivery:
         done += accepted + expired
         await write_all(self._metastore, [DeleteRange(key) for key in done])
         delivery.delivered += len(accepted)
-        await self._drop_excess(name, delivery, len(expired))
+        await self._trim_full_queue(name, delivery, len(expired))
         if failure is None:
             if not self._rejected[name]:
                 self._rounds.reset_backoff(name)
@@ -259,7 +259,7 @@ class EventDelivery:
         oldest_ms = self._clock.cutoff_us(AGE_SECONDS_MAX) // 1000
         return keys.event_queue_prefix(name) + oldest_ms.to_bytes(8, "big")
 
-    async def _drop_excess(self, name: str, delivery: DeliveryCounts, dropped: int = 0) -> None:
+    async def _trim_full_queue(self, name: str, delivery: DeliveryCounts, dropped: int = 0) -> None:
         """Drop the oldest events of a full queue. `dropped` counts those dropped for age."""
         events = keys.event_queue_prefix(name)
         waiting = await self._metastore.range(Range(events, prefix_end(events), count_only=True))

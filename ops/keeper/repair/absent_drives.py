@@ -15,7 +15,7 @@ from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
-from placement.map_changes import MapChangeError, auto_out_blocker, mark_out, return_to_service
+from placement.map_changes import MapChangeError, mark_out, return_to_service, why_cannot_mark_out
 from placement.membership.view import MembershipView
 from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
@@ -23,7 +23,7 @@ from storage_node.interface import LOST
 
 GRACE_SECONDS = 600.0
 SETTLING_TO_GRACE_RATIO = 0.1
-"""The settling time, as a fraction of the grace period.
+"""How long to wait for drives to stabilize, as a fraction of the offline grace period.
 
 A drive that was marked out must be online this long before it is used again. After a larger outage,
 the last drives also get this long to return, because machines do not all start equally fast.
@@ -126,11 +126,11 @@ class OfflineDriveMonitor:
         if not decides:
             return
         if back := self._returns.drives_in_state_for(self._settled_seconds):
-            await self._mark_in(cluster_map, back)
+            await self._mark_drives_in(cluster_map, back)
         if lost := self._absences.drives_in_state_for(self._grace_seconds):
-            await self._mark_out(cluster_map, lost)
+            await self._mark_drives_out(cluster_map, lost)
 
-    async def _mark_in(self, cluster_map: ClusterMap, back: frozenset[DriveId]) -> None:
+    async def _mark_drives_in(self, cluster_map: ClusterMap, back: frozenset[DriveId]) -> None:
         new = await self._publish_map_change(
             cluster_map, lambda: return_to_service(cluster_map, back)
         )
@@ -142,9 +142,9 @@ class OfflineDriveMonitor:
                 _format_ids(back),
             )
 
-    async def _mark_out(self, cluster_map: ClusterMap, lost: frozenset[DriveId]) -> None:
+    async def _mark_drives_out(self, cluster_map: ClusterMap, lost: frozenset[DriveId]) -> None:
         # Count drives that are still in their grace period too: a second domain may be failing.
-        reason = auto_out_blocker(cluster_map, self._absences.seconds.keys())
+        reason = why_cannot_mark_out(cluster_map, self._absences.seconds.keys())
         if reason is not None:
             if reason != self._blocker:
                 log.warning(

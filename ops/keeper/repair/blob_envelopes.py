@@ -55,7 +55,7 @@ class BlobEnvelopes(msgspec.Struct, frozen=True):
 
     @property
     def by_owner(self) -> list[list[StoredShard]]:
-        """The shards grouped by the owner that they name, largest group first."""
+        """The shards grouped by the owning object named in their headers, largest group first."""
         groups: dict[ShardEnvelope, list[StoredShard]] = {}
         for held in self.shards:
             groups.setdefault(held.owner, []).append(held)
@@ -79,7 +79,7 @@ async def read_blob_envelopes(nodes: Mapping[str, NodeInterface], blob: BlobId) 
             continue
         results = await node.stat([(info.drive, info.shard) for info in infos])
         for info, result in zip(infos, results, strict=True):
-            held = await decode_stat(node, info.drive, info.shard, result)
+            held = await shard_from_stat(node, info.drive, info.shard, result)
             if held is None:
                 unread += 1
             else:
@@ -92,10 +92,10 @@ async def read_stored_shard(
 ) -> StoredShard | None:
     """Read one shard's envelope, or return None if it is unreadable. Raises PeerUnavailable."""
     (result,) = await node.stat([(drive, shard)])
-    return await decode_stat(node, drive, shard, result)
+    return await shard_from_stat(node, drive, shard, result)
 
 
-async def decode_stat(
+async def shard_from_stat(
     node: NodeInterface, drive: DriveId, shard: ShardId, result: ShardInfo | ShardOutcome
 ) -> StoredShard | None:
     """Return the shard if its envelope is readable. A damaged shard is reported to its node."""
@@ -111,7 +111,7 @@ async def decode_stat(
 
 
 async def correct_envelopes(right: ShardEnvelope, all_shards: Sequence[StoredShard]) -> int:
-    """Rewrite in place the shards whose envelope disagrees with `right`, and return their number.
+    """Rewrite the shards whose envelope (header) differs from `right`, and return their number.
 
     Raises ShardRebuildError and PeerUnavailable.
     """

@@ -117,7 +117,7 @@ class BlobRepairs:
         shards: ShardLocations,
         priority: int,
     ) -> ShardEnvelope | None:
-        """Return the envelope of a blob that was found on the drives, or None if it is unused."""
+        """Return a blob's envelope (shard header), or None if no metadata refers to the blob."""
         envelope = await _read_agreed_envelope(nodes, blob, shards, priority)
         usage = BlobUsage.ORPHAN if envelope is None else await self._look_up_usage(envelope)
         if usage is BlobUsage.ORPHAN:  # the shards that were read may name the wrong owner
@@ -127,7 +127,7 @@ class BlobRepairs:
     async def find_used_envelope(
         self, nodes: Mapping[str, NodeInterface], blob: BlobId
     ) -> ShardEnvelope | None:
-        """Return a blob's most common envelope that names a record which uses it, or None."""
+        """Return the blob's most common shard header whose owner still uses the blob, or None."""
         for group in (await read_blob_envelopes(nodes, blob)).by_owner:
             envelope = group[0].envelope
             if group[0].belongs_to(blob_ref_from_envelope(envelope)) and (
@@ -193,7 +193,7 @@ class BlobRepair:
         if self._envelope is not None and self._envelope.owner_key.startswith(keys.CANARY):
             return True  # a canary deletes its shards before its record
         for index in rebuildable_shards(self._view, self._blob):
-            await self._attempt(self.rebuild(index))
+            await self._try_step(self.rebuild(index))
         return not self._has_failed
 
     async def repair(self, delete: DeleteSurplus) -> bool:
@@ -205,12 +205,12 @@ class BlobRepair:
         await self.rebuild_missing()
         targets = target_drives(view, blob, order)
         moving = movable_targets(blob, targets)
-        await self._attempt(self._move_to_targets(moving, delete))
+        await self._try_step(self._move_to_targets(moving, delete))
         for index in shards_to_place_elsewhere(view, blob, targets, moving):
-            await self._attempt(self._move_to_spare(index, delete))
+            await self._try_step(self._move_to_spare(index, delete))
         return not self._has_failed
 
-    async def _attempt(self, step: Awaitable[None]) -> None:
+    async def _try_step(self, step: Awaitable[None]) -> None:
         try:
             await step
         except REPAIR_ERRORS as error:

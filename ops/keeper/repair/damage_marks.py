@@ -20,7 +20,7 @@ async def has_marks(metastore: Metastore, ignored_slots: Collection[bytes]) -> b
     """Return whether any write has skipped a drive, other than the drives in `ignored_slots`."""
     if not ignored_slots:
         return await has_keys(metastore, keys.DAMAGE_MARKS)
-    async for marks in _pages(metastore, ignored_slots, MARKS_PER_PAGE):
+    async for marks in _mark_pages(metastore, ignored_slots, MARKS_PER_PAGE):
         if marks:
             return True
     return False
@@ -31,22 +31,25 @@ async def read_marks(
 ) -> tuple[set[int], set[int]]:
     """Return the partitions in which writes have skipped a drive, and those drives' slots."""
     partitions, slots = set[int](), set[int]()
-    async for marks in _pages(metastore, ignored_slots, MARKS_PER_PAGE):
+    async for marks in _mark_pages(metastore, ignored_slots, MARKS_PER_PAGE):
         for kv in marks:
             partitions.add(int.from_bytes(kv.key[-4:-2], "big"))
             slots.add(int.from_bytes(keys.slot_of_damage_mark(kv.key), "big"))
     return partitions, slots
 
 
-async def delete_marks(metastore: Metastore, ignored_slots: Collection[bytes]) -> None:
-    """Delete the damage marks, except those of `ignored_slots`. Concurrent new ones may stay."""
-    async for marks in _pages(metastore, ignored_slots, MARKS_PER_TXN):
+async def delete_marks_except(metastore: Metastore, ignored_slots: Collection[bytes]) -> None:
+    """Delete the markers of writes that skipped a drive, except for drives in `ignored_slots`.
+
+    Markers that are written concurrently may stay.
+    """
+    async for marks in _mark_pages(metastore, ignored_slots, MARKS_PER_TXN):
         if marks:
             compares = tuple(key_unchanged_condition(kv.key, kv.mod_revision) for kv in marks)
             await metastore.txn(Txn(compares, tuple(DeleteRange(kv.key) for kv in marks)))
 
 
-async def _pages(
+async def _mark_pages(
     metastore: Metastore, ignored_slots: Collection[bytes], page_keys: int
 ) -> AsyncIterator[list[KeyValue]]:
     async for page in iter_pages_with_prefix(

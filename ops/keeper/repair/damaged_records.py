@@ -159,7 +159,7 @@ class DamagedRecordRepair(msgspec.Struct):
     async def _with_id_for_version_key(self, key: bytes, record: ObjectRecord) -> ObjectRecord:
         """Return a recovered version record, with its id changed if needed to match its `key`.
 
-        A record that became noncurrent while it was damaged is not stored under its own order.
+        A record that became noncurrent while it was damaged has a key that does not match its id.
         """
         order = keys.order_of_version(key)
         is_in_place = record.order == order
@@ -198,7 +198,7 @@ class DamagedRecordRepair(msgspec.Struct):
                         envelope = await _read_verified_envelope(node, info)
                         if (
                             envelope is not None
-                            and _is_owner(envelope.owner_key, kv.key)
+                            and _is_owner_key(envelope.owner_key, kv.key)
                             and _is_copy_of(kv, envelope.record)
                         ):
                             return envelope
@@ -246,7 +246,7 @@ async def _read_verified_envelope(node: NodeInterface, info: ShardInfo) -> Shard
         return None
 
 
-def _is_owner(owner_key: bytes, key: bytes) -> bool:
+def _is_owner_key(owner_key: bytes, key: bytes) -> bool:
     """Return whether a shard written for `owner_key` can hold a copy of the record at `key`."""
     if key.startswith(keys.PARTS):
         return owner_key.startswith(keys.UPLOADS) and owner_key[-ID_SIZE_BYTES:] == key[2:18]
@@ -264,7 +264,7 @@ def _try_decode(key: bytes, value: bytes) -> Record | None:
 
 
 def _is_copy_of(damaged: KeyValue, value: bytes) -> bool:
-    """Return whether the damaged record contains all, or all but one, of the ids in `value`."""
+    """Return whether `value` matches a damaged record, which may lack at most one of its ids."""
     record = _try_decode(damaged.key, value)
     match record:
         case ObjectRecord():

@@ -17,7 +17,7 @@ NAME = "sightings"
 KEY = PROGRESS + NAME.encode()
 EVERY_SECONDS = 5.0
 WRITE_INTERVAL_SECONDS = 600.0
-"""How often the record is written while the set of online drives does not change."""
+"""How often the drives' last-seen times are saved while the set of online drives is unchanged."""
 
 
 class LastSeenDrive(msgspec.Struct, frozen=True):

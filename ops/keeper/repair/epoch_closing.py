@@ -38,7 +38,7 @@ _UNWRITABLE_CONDITIONS = frozenset(
 """Drives in these conditions cannot receive shards, so a map change can finish without them."""
 _OFFLINE_CONDITION = "away"
 _UNSEARCHABLE_CONDITIONS = frozenset((DriveCondition.RECOVERING.value, _OFFLINE_CONDITION))
-"""Drive conditions in which lookups miss shards. A scan may end before the keeper sees them."""
+"""Drive states in which lookups miss shards. The keeper may learn of them only after a scan."""
 
 ReadDriveConditions = Callable[[], Awaitable[Mapping[DriveId, str]]]
 """Returns the current condition of each drive that reports one."""
@@ -91,7 +91,7 @@ def incompletely_scanned_drives(
     )
 
 
-class EpochClosing:
+class EpochClosingJob:
     """The background job that retires old cluster maps (epochs) once all shards have moved."""
 
     def __init__(

@@ -13,7 +13,7 @@ from placement.membership.records import DriveRecord, NodeRecord
 
 
 @dataclass(frozen=True, slots=True)
-class NodeRuns:
+class NodeProcessIds:
     """The id of each registered node's current process, and the node of each registered drive."""
 
     by_node: Mapping[str, bytes] = field(default_factory=dict)
@@ -22,7 +22,7 @@ class NodeRuns:
     @classmethod
     def from_records(
         cls, nodes: Mapping[str, NodeRecord], drives: Mapping[DriveId, DriveRecord]
-    ) -> "NodeRuns":
+    ) -> "NodeProcessIds":
         return cls(
             {name: node.run for name, node in nodes.items()},
             {drive: record.node for drive, record in drives.items()},

@@ -35,7 +35,7 @@ class PlacementView:
         return {drive.drive_id: drive for drive in self.placement.map.drives}
 
     @cached_property
-    def staying(self) -> frozenset[DriveId]:
+    def active_drives(self) -> frozenset[DriveId]:
         """The drives to which the map assigns shards, which excludes draining and out drives."""
         return frozenset(d.drive_id for d in self.placement.map.drives if takes_writes(d))
 
@@ -44,7 +44,7 @@ class PlacementView:
         """The number of online drives that receive new shards, excluding draining and out
         drives.
         """
-        return len(self.staying & self.live)
+        return len(self.active_drives & self.live)
 
 
 def drive_order(view: PlacementView, blob: LocatedBlob) -> Sequence[MapDrive]:
@@ -78,7 +78,7 @@ def _avoids_slow_drives(view: PlacementView, blob: LocatedBlob, order: Sequence[
     held = [at.drive for index in range(width) for at in blob.shards.get(index, ())]
     if view.placement.map.open_epochs or blob.missing:
         return False
-    if not len(held) == len(view.staying.intersection(held)) == width:
+    if not len(held) == len(view.active_drives.intersection(held)) == width:
         return False
     preferred = order[:width]
     avoided = {d.drive_id for d, at in zip(preferred, held, strict=True) if d.drive_id != at}
@@ -95,14 +95,14 @@ def movable_targets(blob: LocatedBlob, targets: Mapping[int, MapDrive]) -> dict[
     return {index: targets[index] for index in relocatable_shards(blob.drives_by_index, preferred)}
 
 
-def is_stranded(view: PlacementView, blob: LocatedBlob, index: int) -> bool:
+def needs_evacuation(view: PlacementView, blob: LocatedBlob, index: int) -> bool:
     """Return whether a shard is only on draining or out drives, although another could take it.
 
     This is false while the shard's preferred drive is offline and expected back.
     """
     order = drive_order(view, blob)
     return (
-        view.staying.isdisjoint(blob.drives_by_index[index])
+        view.active_drives.isdisjoint(blob.drives_by_index[index])
         and view.awaited.isdisjoint(drive.drive_id for drive in order[index : index + 1])
         and choose_destination(view, blob.ref, index, blob.drives) is not None
     )
@@ -120,13 +120,13 @@ def shards_to_place_elsewhere(
         if not drives or (index in targets and targets[index].drive_id in drives):
             continue
         if not blob.has_exclusive_drive(index) or (
-            index not in moving and is_stranded(view, blob, index)
+            index not in moving and needs_evacuation(view, blob, index)
         ):
             yield index
 
 
 def rebuildable_shards(view: PlacementView, blob: LocatedBlob) -> list[int]:
-    """Return the missing shards that some drive can take, unless their own is expected back."""
+    """Return the missing shards that a drive can take, except those whose drive may return."""
     order = drive_order(view, blob)
     return [
         index
@@ -140,7 +140,7 @@ def count_misplaced(view: PlacementView, blob: LocatedBlob) -> int:
     """Count a blob's shards that are on draining or out drives, or can move to preferred ones."""
     moving = movable_targets(blob, target_drives(view, blob, drive_order(view, blob)))
     return sum(
-        location.drive not in view.staying
+        location.drive not in view.active_drives
         or (index in moving and location.drive != moving[index].drive_id)
         for index, held in blob.shards.items()
         for location in held
@@ -171,7 +171,7 @@ def with_offline_locations(
 
 
 def encode_slots(view: PlacementView, drives: Collection[DriveId]) -> frozenset[bytes]:
-    """Return the drives' positions in the cluster map, encoded as in the keys of damage marks."""
+    """Return the drives' positions in the cluster map, encoded for use in metadata keys."""
     places = view.placement.map.drives
     return frozenset(d.slot.to_bytes(2, "big") for d in places if d.drive_id in drives)
 

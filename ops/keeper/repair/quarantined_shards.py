@@ -11,7 +11,7 @@ from functools import partial
 from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.repair.blob_repair import REPAIR_ERRORS, BlobRepair, BlobRepairs
 from ops.keeper.repair.placement_view import PlacementView
-from ops.keeper.repair.ranges.terms import DeletionHeld, RangeTerm
+from ops.keeper.repair.ranges.terms import DeletionHeld, RangeLeadership
 from ops.keeper.repair.shard_scan import ShardLocation, locate_blobs
 from placement.ids import BlobId
 from placement.runtime.clock import Clock
@@ -38,7 +38,7 @@ class QuarantineRepair:
         repairs: BlobRepairs,
         nodes: Mapping[str, NodeInterface],
         view: Callable[[], PlacementView],
-        term: Callable[[], RangeTerm | None],
+        term: Callable[[], RangeLeadership | None],
         clock: Clock,
     ) -> None:
         self._repairs = repairs
@@ -70,9 +70,9 @@ class QuarantineRepair:
         if term is None or not term.ranges:
             self._failed, self.unrepairable = set(), set()
             return False
-        if term.assignment.count > 1 and self._clock.monotonic() < self._poll_at:
+        if term.assignment.keeper_count > 1 and self._clock.monotonic() < self._poll_at:
             return False
-        listed = await self._list_entries(term)
+        listed = await self._list_quarantined(term)
         current = {entry for entries in listed for entry in entries}
         self._failed &= current
         self._attempted = self._attempted & current if current - self._attempted else set()
@@ -94,12 +94,12 @@ class QuarantineRepair:
         is_busy = not (self._failed | self._held).issuperset(chosen)
         if not is_busy:
             self._poll_at = (
-                self._clock.monotonic() + POLL_SECONDS_PER_KEEPER * term.assignment.count
+                self._clock.monotonic() + POLL_SECONDS_PER_KEEPER * term.assignment.keeper_count
             )
         return is_busy
 
-    async def _list_entries(self, term: RangeTerm) -> list[list[_Entry]]:
-        """Return each node's quarantined shards in this keeper's ranges."""
+    async def _list_quarantined(self, term: RangeLeadership) -> list[list[_Entry]]:
+        """Return each node's quarantined shards in the partitions that this keeper repairs."""
         named = sorted(self._nodes.items())
         responses = await gather_all([node.damaged(LISTED_SHARDS_MAX) for _, node in named])
         return [
@@ -112,7 +112,7 @@ class QuarantineRepair:
         ]
 
     async def _try_repair(
-        self, term: RangeTerm, nodes: Mapping[str, NodeInterface], entry: _Entry
+        self, term: RangeLeadership, nodes: Mapping[str, NodeInterface], entry: _Entry
     ) -> None:
         location, shard = entry
         try:
@@ -135,7 +135,7 @@ class QuarantineRepair:
 
     async def _repair(
         self,
-        term: RangeTerm,
+        term: RangeLeadership,
         nodes: Mapping[str, NodeInterface],
         location: ShardLocation,
         shard: ShardId,

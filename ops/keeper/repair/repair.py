@@ -15,7 +15,7 @@ import msgspec
 
 from gateway.objects.store import ObjectStore
 from ops.keeper.repair.blob_repair import BlobRepairs
-from ops.keeper.repair.node_runs import NodeRuns
+from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.quarantined_shards import QuarantineRepair
 from ops.keeper.repair.ranges.leader import RangeLeader
@@ -36,7 +36,7 @@ class RepairCoordination(msgspec.Struct, frozen=True):
     """Returns the offline drives that may still come back."""
     scan_leadership: Callable[[], Sequence[Compare]] = tuple
     """Returns transaction conditions that hold only while this keeper leads the shard scan."""
-    node_runs: Callable[[], NodeRuns] = NodeRuns
+    node_runs: Callable[[], NodeProcessIds] = NodeProcessIds
     """Returns a value for each node that changes when the node restarts."""
 
 
@@ -89,7 +89,7 @@ class Repair:
         return 1 + len(self._roster.others)
 
     def totals(self) -> KeeperReport:
-        """Return the sum of all keepers' reports, as last seen."""
+        """Return the sum of the repair counters that all keepers last reported."""
         return self._totals.add_up(self._own_report(), self._roster.others)
 
     async def _read_totals(self) -> KeeperReport:

@@ -1,4 +1,4 @@
-"""The shard scan, which verifies against the records that every blob is complete and in place.
+"""The shard scan, which verifies against the metadata that every blob is complete and in place.
 
 The range leaders repair what they can see on the drives. Only the records show a blob that has no
 shard left, or one that lacks its last shards for no visible reason. So one keeper waits for the
@@ -24,7 +24,7 @@ from gateway.objects.store import ObjectStore
 from ops.keeper.repair import damage_marks
 from ops.keeper.repair.blob_repair import BlobRepair, BlobRepairs
 from ops.keeper.repair.damaged_records import DamagedRecordRepair
-from ops.keeper.repair.node_runs import NodeRuns
+from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.keeper.repair.placement_view import (
     PlacementView,
     count_misplaced,
@@ -93,7 +93,7 @@ class ScanProgress(msgspec.Struct):
     written_off: frozenset[DriveId] = frozenset()
     """Drives that were lost during the whole last scan and have not returned since."""
     node_runs: Mapping[str, bytes] = msgspec.field(default_factory=dict)
-    """The id of each node's process when the last scan began to read the records."""
+    """The id of each node's process when the last scan began to read the object metadata."""
     missing: int = 0
     unreadable: int = 0
     unlisted: int = 0
@@ -161,7 +161,7 @@ class ShardScan:
         read_totals: Callable[[], Awaitable[KeeperReport]],
         on_request: Callable[[], None],
         led: Callable[[], Sequence[Compare]],
-        node_runs: Callable[[], NodeRuns],
+        node_runs: Callable[[], NodeProcessIds],
     ) -> None:
         """`read_totals` adds up the current reports of all range leaders.
 
@@ -209,7 +209,7 @@ class ShardScan:
         self.progress.due = True
 
     def has_work(self) -> bool:
-        """Return whether a scan may become due although no drive and no damage mark changes."""
+        """Return whether a scan may become due without a drive change or a degraded write."""
         return (
             self.progress.due
             or self._moved_some
@@ -233,7 +233,7 @@ class ShardScan:
             # A drive that is no longer slow lacks the shards that writes have put on spares.
             self.progress.covered -= self._slow - view.slow
             self._slow = view.slow
-            if not (self.progress.due or await self._is_needed(view)):
+            if not (self.progress.due or await self._is_scan_needed(view)):
                 return False
             self.progress.due = True
             scan = await self._begin(view)
@@ -246,7 +246,7 @@ class ShardScan:
             await self._save(scan)
         return True
 
-    async def _is_needed(self, view: PlacementView) -> bool:
+    async def _is_scan_needed(self, view: PlacementView) -> bool:
         progress = self.progress
         return bool(
             view.live - progress.covered
@@ -271,8 +271,8 @@ class ShardScan:
     def _unwritable_slots(self, view: PlacementView) -> frozenset[bytes]:
         """Return the slots of drives that have been full or failed throughout the last two scans.
 
-        Writes avoid these drives and lack no shards, but each still requests a scan with a damage
-        mark, so an occasional scan is enough. Two scans are required because gateways learn of a
+        Writes avoid these drives and lack no shards, but each still requests a scan by skipping a
+        drive, so an occasional scan is enough. Two scans are required because gateways learn of a
         failure slightly later.
         """
         if self._clock.monotonic() >= self._retry_at:
@@ -362,7 +362,7 @@ class ShardScan:
     async def _delegate_to_range_leaders(
         self, scan: _RunningScan, view: PlacementView, blobs: Sequence[LocatedBlob]
     ) -> bool:
-        """Hand moves and large rebuilds to the ranges' leaders. Return whether there were any."""
+        """Hand shard moves and large rebuilds to all keepers. Return whether there were any."""
         missing = scan.missing_by_slot.copy()
         for blob in blobs:
             order = drive_order(view, blob)
@@ -389,7 +389,7 @@ class ShardScan:
     # -- Reading the records --
 
     async def _scan_next_records(self, scan: _RunningScan) -> None:
-        """Examine the next records, and finish the scan after the last one."""
+        """Check the shards of the next metadata records, and finish the scan after the last."""
         if _drive_states(self._view()) != scan.view:
             await self._request_range_repairs(scan, RangeRequest())
             return
@@ -417,25 +417,27 @@ class ShardScan:
             await self._finish(scan, scan.findings)
 
     async def _delete_damage_marks(self) -> None:
-        await damage_marks.delete_marks(self._metastore, _awaited_drive_slots(self._view()))
+        await damage_marks.delete_marks_except(self._metastore, _awaited_drive_slots(self._view()))
 
     async def _examine_pages(
         self, scan: _RunningScan, findings: ScanFindings, until: float
     ) -> bool:
-        """Examine pages until the monotonic time `until`, and return True after the last one."""
+        """Check pages of blobs until the monotonic time `until`. Return True after the last."""
         pages = scan_blob_pages(
             self._metastore, self._objects, findings.position, blobs_per_lookup(len(self._nodes))
         )
         async with aclosing(pages):
             async for page in pages:
                 if (
-                    not await self._examine(scan, findings, page)
+                    not await self._check_blobs(scan, findings, page)
                     or self._clock.monotonic() >= until
                 ):
                     return False
         return True
 
-    async def _examine(self, scan: _RunningScan, findings: ScanFindings, page: BlobPage) -> bool:
+    async def _check_blobs(
+        self, scan: _RunningScan, findings: ScanFindings, page: BlobPage
+    ) -> bool:
         """Check and count a page's blobs. Return False if they must be rechecked after repair."""
         awaited, nodes = self._view().awaited, dict(self._nodes)
         found = await locate_blobs(page.refs, nodes, self._view().placement)
@@ -450,7 +452,7 @@ class ShardScan:
         await self._rebuild_missing(findings, nodes, view, others)
         findings.misplaced += sum(count_misplaced(view, blob) for blob in others)
         for blob in found:
-            findings.count(blob)
+            findings.count_blob(blob)
             scan.counter.add(with_offline_locations(view, blob, awaited))
         for manifest, error in page.unlisted:
             log.info("part table %s cannot be read: %s", manifest.blob.hex(), error)

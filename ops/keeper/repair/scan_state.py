@@ -50,7 +50,7 @@ class ScanFindings(msgspec.Struct, array_like=True):
         self.offline |= view.awaited
         self.interrupted |= view.lost
 
-    def count(self, blob: LocatedBlob) -> None:
+    def count_blob(self, blob: LocatedBlob) -> None:
         left = blob.tolerance
         self.examined += 1
         self.missing += blob.ref.m - left

@@ -55,9 +55,7 @@ blob.
 """
 
 DAMAGE_MARK_COMPARES_MAX = 64
-"""The most damage marks that a transaction checks one by one. Beyond that, it checks one per
-drive.
-"""
+"""The most skipped-drive markers that a transaction checks. Beyond it, it checks one per drive."""
 
 
 class _ReencodedCopy(msgspec.Struct):
@@ -139,10 +137,10 @@ class ObjectReencoder:
         try:
             renewed = await self._copy_blobs(copy, found, wanted)
         except BaseException:
-            await self._discard(copy)
+            await self._discard_copy(copy)
             raise
         if any(one.reduced_width for one in copy.stored):
-            await self._discard(copy)
+            await self._discard_copy(copy)
             return False  # drives went offline during the copy
         now_ms = self._clock.now_ms()
         reference = keys.group_reference_key(copy.group, found.record_key)
@@ -168,16 +166,15 @@ class ObjectReencoder:
             await self._revoke_reference_lease(copy)
             raise  # the swap may still be applied, so leave the copy to the sweep
         if not done:
-            await self._discard(copy)
+            await self._discard_copy(copy)
         else:
             await self._revoke_reference_lease(copy)
         return done
 
     def _preconditions(self, copy: _ReencodedCopy, found: ObjectEntry) -> Sequence[Compare]:
-        """Return the compares that keep a re-encoded copy from being committed after it was
-        collected.
+        """Return conditions that fail the commit if the new blobs may have been garbage collected.
 
-        A copy of many blobs outlasts the write windows, so it relies on its leased reference
+        A copy of many blobs outlasts the usual commit deadline, so a leased key protects it
         instead.
         """
         preconditions = _limit_compares(compare for one in copy.stored for compare in one.compares)
@@ -209,7 +206,7 @@ class ObjectReencoder:
     async def _copy_blobs(
         self, copy: _ReencodedCopy, found: ObjectEntry, wanted: ObjectRecord
     ) -> ObjectRecord:
-        """Copy the object's blobs into the new group, and return the new record.
+        """Copy the object's blobs with the new scheme, and return its new metadata record.
 
         Each shard's envelope gets a record that names its blob, so that the drives still identify
         the owner.
@@ -227,9 +224,11 @@ class ObjectReencoder:
         parts: list[PartRef] = []
         for part in await parts_of(record, self._objects):
             staged = await self._stage_copy(copy, part.data)
-            alone = await self._commit(copy, staged, record_key, partial(_with_part, renewed, part))
+            alone = await self._commit(
+                copy, staged, record_key, partial(_with_only_part, renewed, part)
+            )
             parts += alone.parts
-            await self._keep_alive(copy)
+            await self._renew_lease(copy)
         if record.manifest is None:
             return replace(renewed, parts=tuple(parts))
         staged = await self._objects.stage_bytes(
@@ -240,7 +239,7 @@ class ObjectReencoder:
         )
 
     async def _stage_copy(self, copy: _ReencodedCopy, ref: BlobRef) -> StagedBlob:
-        """Read a blob and stage its bytes in the new group."""
+        """Read a blob and write its bytes as an uncommitted blob of the re-encoded copy."""
         group, scheme = copy.group, copy.scheme
         if not ref.size_bytes:
             return await self._objects.stage_bytes(b"", group=group, scheme=scheme)
@@ -267,8 +266,8 @@ class ObjectReencoder:
         reference = keys.group_reference_key(copy.group, record_key)
         await self._metastore.txn(Txn((), (Put(reference, b"", copy.lease),)))
 
-    async def _keep_alive(self, copy: _ReencodedCopy) -> None:
-        """Renew the lease that protects the new blobs from the sweep, if that is due.
+    async def _renew_lease(self, copy: _ReencodedCopy) -> None:
+        """Renew, if due, the lease that keeps the new blobs from being deleted as orphans.
 
         An expired lease is ignored here: the transaction that replaces the record then fails.
         """
@@ -279,24 +278,23 @@ class ObjectReencoder:
             copy.renewed_at = now
 
     async def _revoke_reference_lease(self, copy: _ReencodedCopy) -> None:
-        """Revoke the lease that protects the new blobs from the sweep. On failure, it expires."""
+        """Revoke the lease that protects the new blobs from cleanup. On failure, it expires."""
         if copy.lease:
             with contextlib.suppress(LeaseNotFound, MetastoreUnavailable):
                 await self._metastore.lease_revoke(copy.lease)
 
-    async def _discard(self, copy: _ReencodedCopy) -> None:
+    async def _discard_copy(self, copy: _ReencodedCopy) -> None:
         for one in copy.staged:
             await self._objects.discard(one)
         await self._revoke_reference_lease(copy)
 
 
-def _with_part(record: ObjectRecord, part: PartRef, ref: BlobRef) -> ObjectRecord:
+def _with_only_part(record: ObjectRecord, part: PartRef, ref: BlobRef) -> ObjectRecord:
     return msgspec.structs.replace(record, parts=(msgspec.structs.replace(part, data=ref),))
 
 
 def _limit_compares(compares: Iterable[Compare]) -> list[Compare]:
-    """Deduplicate compares, and thin out those on damage marks if they exceed a transaction's
-    limit.
+    """Deduplicate transaction conditions. If too many remain, check one repair mark per drive.
 
     One mark per drive is enough: all marks of a drive are deleted before a scan begins, so while
     one exists, the next scan is yet to come and will see the copy.

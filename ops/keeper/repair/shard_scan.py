@@ -97,7 +97,7 @@ class LocatedBlob(msgspec.Struct):
 
 
 class ScanPosition(NamedTuple):
-    """A position in the scan of all records: the kind of record (`step`), and the next key."""
+    """A position in the metadata scan: the kind of record (`step`), and the next key."""
 
     step: int = 0
     key: bytes = b""
@@ -117,7 +117,7 @@ class BlobPage(msgspec.Struct):
 
 
 _RecordPages = AsyncIterator[tuple[Sequence[KeyValue], bytes]]
-"""Pages of records, each with the key at which the scan continues."""
+"""Pages of metadata records, each with the key at which the scan continues."""
 
 
 def blobs_per_lookup(node_count: int) -> int:
@@ -260,7 +260,7 @@ def _part_count(kv: KeyValue) -> int:
 
 
 async def _objects_sharing_blobs(metastore: Metastore, start: bytes) -> _RecordPages:
-    """Yield pages of the current objects that share another's blobs, and of all retained records.
+    """Yield pages of current objects that share another's blobs, and of bucket history records.
 
     This finds an object that was copied or renamed to a key that the scan had already passed, and
     whose source was deleted. It also finds one that moved into its bucket's history in between.

@@ -1,7 +1,7 @@
 """Lets transactions on object metadata require that this keeper still leads repair.
 
-Leadership is decided in the membership store, and a transaction on the records cannot compare a key
-of another store. So each leader writes its term into the records before it works, and its
+Leadership is decided in the membership store, and a metadata transaction cannot compare a key of
+another store. So each leader writes its term into the metadata before it works, and its
 transactions require that no other leader has written since.
 """
 
@@ -12,10 +12,10 @@ from placement.metastore.interface import Compare, Metastore, Put, Txn, key_unch
 LEADER_TERM_KEY = keys.REPAIR + b"leader"
 
 
-class TermFence:
+class LeadershipFence:
     """Copies a job's leadership term from etcd into the store that holds the object metadata.
 
-    `owner` must be unique to this run of the keeper.
+    `owner` must be unique to this keeper process.
     """
 
     def __init__(self, membership: Metastore, metastore: Metastore, job: str, owner: str) -> None:
@@ -26,7 +26,7 @@ class TermFence:
         self._term = self._revision = 0
 
     async def begin(self, term: int) -> bool:
-        """Write `term` into the records, or return False if another keeper has taken over.
+        """Store the leadership `term` in the metadata. Return False if another keeper now leads.
 
         The leadership is checked between the read and the conditional write, so an earlier term
         never replaces a later one. Terms are not compared by size, because they start again from
@@ -47,15 +47,15 @@ class TermFence:
             await self._metastore.txn(Txn((unchanged,), (Put(LEADER_TERM_KEY, value),)))
 
     async def is_intact(self) -> bool:
-        """Return whether this keeper's term is still stored. A rebuild or a restore removes it."""
+        """Return whether the metadata still names this leader. A rebuild or restore erases that."""
         (stored,) = await self._metastore.get_many([LEADER_TERM_KEY])
         return stored is not None and stored.mod_revision == self._revision
 
     def conditions(self, *, uses_single_metastore: bool) -> tuple[Compare, ...]:
-        """Return comparisons that fail if another keeper has worked as the leader since `begin`.
+        """Return transaction conditions that fail if another keeper has led since `begin`.
 
-        Keepers of earlier releases write no term. They run only while the records and the
-        membership share a store, where the leader's own key can be compared too.
+        Keepers of earlier releases do not record that they lead. They run only while the object
+        metadata is in etcd, so in that case etcd's leader election key is checked too.
         """
         own = key_unchanged_condition(LEADER_TERM_KEY, self._revision)
         if uses_single_metastore:

@@ -31,7 +31,7 @@ DRIVE_SETS_MAX = 1 << 16
 A store has about one set per partition and scheme in use.
 """
 LOST = -1
-"""The tolerance of an unreadable blob, however many shards it lacks."""
+"""The drive-loss tolerance reported for an unreadable blob, however many shards it lacks."""
 PAUSE_FACTOR = 9.0
 """The pause after each page, as a multiple of the time that the page took."""
 RECOUNT_INTERVAL_SECONDS = 60.0
@@ -125,7 +125,7 @@ class RedundancyCounter:
         return totals
 
     def totals(self) -> dict[int, tuple[int, int]]:
-        """Return the number and size of the blobs so far, by tolerance."""
+        """Return the blobs' number and size so far, by how many more drives they can lose."""
         totals = self.totals_by_tolerance(frozenset(self._bits))
         return {left: (total.blobs, total.size_bytes) for left, total in totals.items()}
 
@@ -184,7 +184,7 @@ class ToleranceCounts:
         self._recount_at = now + max(RECOUNT_INTERVAL_SECONDS, RECOUNT_DELAY_FACTOR * (now - began))
 
     async def work(self) -> None:
-        """Count again if that is due. The first count always comes from repair's shard scan.
+        """Recount the blobs by redundancy if due. The first count comes from the shard scan.
 
         The old count is kept while a drive that may return is offline, because a new count would
         miss its shards.
@@ -210,7 +210,7 @@ class ToleranceCounts:
             self.store_scan_result(counter, began)
 
     def status(self, live: frozenset[DriveId]) -> RedundancyCount | None:
-        """Return the latest count, or None if there is none yet."""
+        """Return the latest count of blobs by redundancy, or None if there is none yet."""
         if self._newest is None:
             return None
         if self._cached_totals is None or self._cached_totals[0] != live:

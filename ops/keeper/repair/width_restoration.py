@@ -36,7 +36,7 @@ log = logging.getLogger("ostraka.keeper.reencode")
 
 
 class _QueuePass(msgspec.Struct):
-    """The state of one pass over the queue.
+    """The state of one pass over the queue of objects to re-encode with more shards.
 
     All entries are checked against `live`, the number of writable drives at the start, so that the
     pass's result holds for that number.
@@ -44,12 +44,12 @@ class _QueuePass(msgspec.Struct):
 
     live: int
     after: bytes = keys.REDUCED_WIDTH
-    fitting: int = 0
+    reencodable: int = 0
     waiting: int = 0
 
 
 class WidthRestoration:
-    """The background job that re-encodes reduced-width objects at their full width."""
+    """The job that re-encodes objects written with fewer shards while drives were offline."""
 
     def __init__(self, metastore: Metastore, scheme_change: ObjectReencoder, clock: Clock) -> None:
         self._metastore = metastore
@@ -86,7 +86,9 @@ class WidthRestoration:
         if page.more:
             return True
         self._walk = None
-        self._insufficient_drive_count = walk.live if walk.waiting and not walk.fitting else None
+        self._insufficient_drive_count = (
+            walk.live if walk.waiting and not walk.reencodable else None
+        )
         self._insufficient_since = self._clock.monotonic()
         return False
 
@@ -107,7 +109,7 @@ class WidthRestoration:
         if scheme.width > walk.live:
             walk.waiting += 1
             return
-        walk.fitting += 1
+        walk.reencodable += 1
         if not self._scheme_change.fits(scheme):
             return
         found = ObjectEntry(record_key, record, current.mod_revision)

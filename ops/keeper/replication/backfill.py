@@ -35,7 +35,7 @@ async def queue_existing_objects(
     `keeps_ids` is whether the remote store preserves version ids. Nothing is written if the
     backfill was restarted concurrently.
     """
-    destination = keys.destination_of_queue(keys.queue_of_backfill(cursor.key))
+    destination = keys.destination_of_queue(keys.queue_prefix_of_backfill(cursor.key))
     objects = keys.current_objects_prefix(entry.bucket_id)
     families = [objects]
     if keeps_ids:

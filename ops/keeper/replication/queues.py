@@ -58,7 +58,7 @@ async def pending_queues(metastore: Metastore) -> list[bytes]:
     cursors = iter_keys_with_prefix(
         metastore, keys.BACKFILLS, page_keys=_PAGE_TASKS, keys_only=True
     )
-    found = {keys.queue_of_backfill(kv.key): None async for kv in cursors}
+    found = {keys.queue_prefix_of_backfill(kv.key): None async for kv in cursors}
     found |= dict.fromkeys(
         await list_key_groups_with_prefix(
             metastore, keys.REPLICATIONS, keys.queue_prefix_of_task, page_keys=_PAGE_TASKS

@@ -73,19 +73,19 @@ from placement.runtime.clock import Clock
 TASKS_PER_ROUND: Final = 64
 """The number of tasks that are read from a queue in one request."""
 CONCURRENT_KEYS: Final = 4
-"""The number of keys that a round sends concurrently."""
+"""The number of object keys that one replication batch sends concurrently."""
 SLOW_ROUND_SECONDS: Final = 10.0
 """After this long, a batch of transfers starts no more keys and lets the next batch begin."""
 SLOW_TRANSFERS_MAX: Final = 4
-"""The most slow transfers of a queue that may keep running after their round has ended."""
+"""The most slow transfers of a queue that may keep running after their batch has ended."""
 CONCURRENT_ROUNDS_PER_STORE: Final = 64
-"""The most concurrent rounds per remote store. After an outage, thousands of buckets may wait."""
+"""The most concurrent batches per remote store. After an outage, thousands of buckets may wait."""
 REJECTED_RETRY_SECONDS: Final = 900.0
 """The delay before a rejected version is retried."""
 QUEUED_VERSIONS_MAX: Final = 1_000_000
 """The most versions queued for one bucket and destination, which take about 200 MB of metadata."""
 _FAILED_KEYS_MAX: Final = 4096
-"""The most failing keys that are remembered per queue, so that rounds can skip past them."""
+"""The most failing keys that are remembered per queue, so that later batches can skip them."""
 _DEFER_BATCH_TASKS: Final = 10_000
 _LARGE_QUEUE_TASKS: Final = 10_000
 _QUEUE_COUNT_INTERVAL_SECONDS: Final = 10.0
@@ -126,7 +126,7 @@ def remote_client_factory(clock: Clock) -> RemoteClientFactory:
 
 
 class Replicator:
-    """The background job that replicates queued versions, in one round at a time per queue."""
+    """The background job that replicates queued versions, one batch at a time per queue."""
 
     def __init__(self, context: Context, dial: RemoteClientFactory) -> None:
         self._context = context
@@ -170,14 +170,14 @@ class Replicator:
         return await self._rounds.wait()
 
     async def close(self) -> None:
-        """Cancel running rounds, which the next leader repeats, and close the clients."""
+        """Cancel running transfers, which the job's next leader repeats, and close the clients."""
         await self._rounds.close()
         for _, store in self._stores.values():
             store.close()
         self._stores.clear()
 
     async def _run_round_within_limit(self, queue: bytes) -> bool:
-        """Run a round as soon as the remote store's concurrency limit allows it."""
+        """Replicate one batch of a queue once the remote store's concurrency limit allows it."""
         turns = self._turns[await self._remote_store_for_queue(queue)]
         with contextlib.ExitStack() as turn:
             await turns.acquire()
@@ -436,7 +436,7 @@ class Replicator:
         if version is None or rule is None:
             await self._finish_task(entry, waiting, version, "")
             return
-        if _is_redundant(waiting, _version_replication_status(entry, waiting, version)):
+        if _is_task_redundant(waiting, _version_replication_status(entry, waiting, version)):
             await self._finish_task(entry, waiting, None, "")
             return
         is_current = not version.record_key.startswith(keys.VERSIONS)
@@ -579,7 +579,7 @@ def _failure_reason(reason: Exception) -> str:
     return _FAILURE_REASON_BY_CODE.get(code) or code or str(reason)
 
 
-def _is_redundant(waiting: QueuedTask, status: str) -> bool:
+def _is_task_redundant(waiting: QueuedTask, status: str) -> bool:
     """Return whether another task makes this one unnecessary, given the version's `status`.
 
     A rejected version may have been sent since, and the retry of a FAILED version includes later

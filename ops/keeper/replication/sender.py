@@ -113,7 +113,7 @@ class ReplicaSender:
         `on_upload` gets the id of a new multipart upload, so that another keeper can abort it.
         Raises ReplicaRejected, RemoteRequestError if the store is unhealthy, and read errors.
         """
-        record, writer = self._record_to_replicate(version), self._writer(version.key)
+        record, writer = self._record_to_replicate(version), self._object_writer(version.key)
         with contextlib.suppress(_AlreadyReplicated):
             if record.delete_marker:
                 done = await writer.delete((), requests.replica_header(record))
@@ -166,7 +166,7 @@ class ReplicaSender:
             found.headers, record.retention, self._context.clock.machine_ms()
         )
         try:
-            await self._put_attributes(record, key, query, bypass_governance=bypass_governance)
+            await self._put_tags_and_lock(record, key, query, bypass_governance=bypass_governance)
         except ReplicaRejected as rejection:
             # A HEAD response has no body, so only this error shows whether the version was deleted.
             if found.status < 300 or rejection.code not in _DELETED_ERROR_CODES:
@@ -179,11 +179,11 @@ class ReplicaSender:
             raise _not_s3_error(found)
         return found
 
-    async def _put_attributes(
+    async def _put_tags_and_lock(
         self, record: ObjectRecord, key: str, query: Query, *, bypass_governance: bool
     ) -> None:
         """Write the remote version's tags, retention and legal hold."""
-        writer = self._writer(key)
+        writer = self._object_writer(key)
         if record.tags:
             await writer.put_attribute("tagging", query, tagging_body(record.tags), {})
         else:
@@ -286,7 +286,7 @@ class ReplicaSender:
         self.sent_bytes += size_bytes
         return response
 
-    def _writer(self, key: str) -> ObjectWriter:
+    def _object_writer(self, key: str) -> ObjectWriter:
         async def send(*request: Any) -> RemoteResponse:
             response = await self._store.request(*request)
             _require_success(response)

@@ -20,7 +20,7 @@ from ops.config.intervals import seconds_from_environment
 from ops.keeper.job_status import ScrubStatus
 from ops.keeper.scrub import scrub_plan
 from ops.keeper.scrub.decode_check import DecodeResult, check_blob
-from ops.keeper.scrub.scrub_plan import PASS_SECONDS, DrivePass, ScrubRecord, SharedPositionRecord
+from ops.keeper.scrub.scrub_plan import PASS_SECONDS, DrivePass, LegacyScrubRecord, ScrubRecord
 from placement.cluster_map import DriveState
 from placement.errors import PeerUnavailable
 from placement.hashing import Placement
@@ -37,7 +37,7 @@ DECODE_ONE_BLOB_IN = 100
 QUEUED_SAMPLES_MAX = 256
 """The most blobs that wait to be decoded. Further ones are left out of the sample."""
 STEP_INTERVAL_SECONDS_MAX = 20.0
-"""The interval between the steps of a drive that is on schedule, and between saves."""
+"""How often an on-schedule drive scrubs its next batch, and how often progress is saved."""
 
 log = logging.getLogger("ostraka.keeper.scrub")
 
@@ -93,7 +93,7 @@ class Scrub:
         )
 
     async def work(self) -> None:
-        """Save the positions, and start the steps that are due. The steps outlive this call."""
+        """Save each drive's scrub position, and start the scrubs that are due in the background."""
         drives = {
             drive.drive_id: drive.node
             for drive in self._placement().map.drives
@@ -111,27 +111,27 @@ class Scrub:
             if drive not in self._tasks:
                 self._tasks[drive] = asyncio.create_task(self._catch_up(drive, node))
         if self._samples and None not in self._tasks:
-            self._tasks[None] = asyncio.create_task(self._decode_samples())
+            self._tasks[None] = asyncio.create_task(self._check_sampled_blobs())
         for error in [task.exception() for task in ended]:
             if error is not None:
                 raise error
 
     async def close(self) -> None:
-        """Cancel the running steps. The next call of `work` resumes from the saved positions."""
+        """Cancel the running scrubs. The next call of `work` resumes from the saved positions."""
         tasks, self._tasks, self._revision = self._tasks.values(), {}, None
         await cancel_all(tasks)
 
     # -- Stored positions --
 
     async def _load(self, drives: list[DriveId]) -> None:
-        """Load each drive's scrub position, or else the single one of an earlier release."""
+        """Load each drive's scrub position, or else the shared position of an earlier release."""
         stored = (await self._metastore.range(Range(keys.SCRUB_PASSES))).kvs
         self._saved = self._passes = {}
         try:
             if stored:
                 self._saved = self._passes = decode(ScrubRecord, stored[0].value).drives
             elif earlier := (await self._metastore.range(Range(keys.SCRUB))).kvs:
-                shared = decode(SharedPositionRecord, earlier[0].value)
+                shared = decode(LegacyScrubRecord, earlier[0].value)
                 converted = scrub_plan.pass_from_shared_position(shared, self._pass_seconds)
                 self._passes = dict.fromkeys(drives, converted)
         except RecordError as error:
@@ -191,7 +191,7 @@ class Scrub:
 
     # -- Decoding --
 
-    async def _decode_samples(self) -> None:
+    async def _check_sampled_blobs(self) -> None:
         while self._samples:
             envelope = decode_envelope(self._samples.popleft())
             try:

@@ -37,7 +37,7 @@ class ScrubRecord(Record, frozen=True, kw_only=True):
     drives: dict[DriveId, DrivePass]
 
 
-class SharedPositionRecord(Record, frozen=True, kw_only=True):
+class LegacyScrubRecord(Record, frozen=True, kw_only=True):
     """The single scrub position for all drives that earlier releases store.
 
     The partitions below `partition` are verified in this pass. `verified_ms` divides the partitions
@@ -55,8 +55,8 @@ class SharedPositionRecord(Record, frozen=True, kw_only=True):
     verified_ms: tuple[int, ...] = ()
 
 
-def pass_from_shared_position(shared: SharedPositionRecord, pass_seconds: float) -> DrivePass:
-    """Convert the position of an earlier release into the pass with which every drive continues.
+def pass_from_shared_position(shared: LegacyScrubRecord, pass_seconds: float) -> DrivePass:
+    """Convert an earlier release's store-wide scrub position into per-drive scrub progress.
 
     Segments are not ordered by partition, so they are verified from their start.
     """

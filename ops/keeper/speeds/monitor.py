@@ -16,7 +16,7 @@ from ops.keeper.speeds.rules import (
     ProbeLimits,
     Verdicts,
     do_most_nodes_seem_slow,
-    evaluate_round,
+    evaluate_probes,
     summarize_activity,
 )
 from placement.errors import PeerUnavailable
@@ -31,7 +31,7 @@ NAME = "speeds"
 EVERY_SECONDS = 5.0
 """The interval between rounds of probes while a node or drive may be turning slow or recovering."""
 ROUTINE_PROBE_INTERVAL_SECONDS = 14.0
-"""The minimum interval between routine rounds of probes, which makes it every third job step."""
+"""The minimum interval between routine speed probes. They run on every third run of the job."""
 STEP_ASIDE_SECONDS = 30.0
 """How long a keeper whose own link may be slow leaves this job to the other keepers."""
 NODES_PER_ROUND = 8
@@ -85,7 +85,7 @@ class SpeedMonitor:
         node_of = {drive.drive_id: drive.node for drive in topology.map.drives}
         nodes = Verdicts(frozenset(known.nodes).intersection(node_of.values()), self._node_streaks)
         drives = Verdicts(frozenset(known.drives).intersection(node_of), self._drive_streaks)
-        nodes, drives = await self._run_round(node_of, nodes, drives)
+        nodes, drives = await self._run_probe_round(node_of, nodes, drives)
         self._node_streaks, self._drive_streaks = nodes.streaks, drives.streaks
         found = SlowHardwareRecord(
             nodes=tuple(sorted(nodes.slow)), drives=tuple(sorted(drives.slow))
@@ -97,7 +97,7 @@ class SpeedMonitor:
                 log.warning("the slow nodes and drives are now: %s", ", ".join(names) or "none")
             await topology.refresh()
 
-    async def _run_round(
+    async def _run_probe_round(
         self, node_of: Mapping[DriveId, str], nodes: Verdicts[str], drives: Verdicts[DriveId]
     ) -> tuple[Verdicts[str], Verdicts[DriveId]]:
         watched = {*nodes.slow, *nodes.streaks}
@@ -110,7 +110,7 @@ class SpeedMonitor:
         }
         seconds = await self._probe_nodes({name: clients[name] for name in online}, nodes)
         self.should_step_aside = do_most_nodes_seem_slow(seconds)
-        nodes = evaluate_round(nodes, {} if self.should_step_aside else seconds, NODE_LIMITS)
+        nodes = evaluate_probes(nodes, {} if self.should_step_aside else seconds, NODE_LIMITS)
         activity = {
             drive: one
             for name, found in online.items()
@@ -125,7 +125,7 @@ class SpeedMonitor:
             for drive in chosen
         )
         flushes = {d: best for d, best in zip(chosen, results, strict=True) if best is not None}
-        return nodes, evaluate_round(drives, flushes, DRIVE_LIMITS)
+        return nodes, evaluate_probes(drives, flushes, DRIVE_LIMITS)
 
     def _choose_nodes(self, placed: set[str], watched: Collection[str]) -> dict[str, NodeClient]:
         """Return clients for the slow or suspected nodes (`watched`) and a few others in turn."""

@@ -39,13 +39,13 @@ DRIVE_LIMITS: Final = ProbeLimits(0.125, 0.5)
 
 @dataclass(frozen=True)
 class Verdicts(Generic[Subject]):
-    """The slow drives or nodes. `streaks` counts each one's consecutive probes toward a change."""
+    """The slow drives or nodes. `streaks` counts consecutive probes that contradict a verdict."""
 
     slow: frozenset[Subject] = frozenset()
     streaks: Mapping[Subject, int] = field(default_factory=dict)
 
 
-def evaluate_round(
+def evaluate_probes(
     before: Verdicts[Subject], seconds: Mapping[Subject, float], limits: ProbeLimits
 ) -> Verdicts[Subject]:
     """Return which drives or nodes are slow after a round of probes with these durations.

@@ -30,8 +30,8 @@ class MemberComparison(NamedTuple):
     disputed: bool = False
     """Whether members differ and no majority agrees."""
     verified: frozenset[int] = frozenset()
-    """The members of the majority whose compared hash covered all of their own and the cluster's
-    data.
+    """The members of the majority whose hash was recent enough to cover all of their own and the
+    cluster's data.
     """
 
 

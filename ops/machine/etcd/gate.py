@@ -63,9 +63,7 @@ class ClientGate:
             self.close(now_ns)
 
     def blocking_token(self) -> bytes | None:
-        """Return a value unique to the current blocking of clients, or None if they are not
-        blocked.
-        """
+        """Return an id that changes each time etcd's clients are blocked, or None if unblocked."""
         try:
             return None if self.path.is_symlink() else self.path.read_bytes()
         except FileNotFoundError:

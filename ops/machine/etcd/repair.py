@@ -99,11 +99,11 @@ class MemberRepair:
             return
         has_alarm = own.leader and any(alarm.kind is AlarmKind.CORRUPT for alarm in own.alarms)
         if closure is not None or has_alarm:
-            await self._verify(own, members, has_alarm=has_alarm)
+            await self._verify_member(own, members, has_alarm=has_alarm)
         else:
             self._differences, self._retry_seconds = {}, 0.0
 
-    async def _verify(
+    async def _verify_member(
         self, own: MemberStatus, members: Sequence[MemberStatus], *, has_alarm: bool
     ) -> None:
         if not own.has_leader or (result := await self._compare_members_if_due(members)) is None:
@@ -117,7 +117,9 @@ class MemberRepair:
         for member in members:
             is_confirmed = self._differences.get(member.id, 0) >= _MISMATCHES_BEFORE_REMOVAL
             if is_confirmed and (member is own or has_alarm):
-                await self._remove(member, members, "its data differs from the other members' data")
+                await self._remove_member(
+                    member, members, "its data differs from the other members' data"
+                )
                 return
         if result.disputed:
             raise OperationFailed(_NO_MAJORITY_MESSAGE)
@@ -165,7 +167,7 @@ class MemberRepair:
             result is not None
             and len(result.majority - {own.id}) > len(voting_members(members)) // 2
         ):
-            await self._remove(own, members, f"it {failure}")
+            await self._remove_member(own, members, f"it {failure}")
         elif result is not None:
             raise OperationFailed(
                 f"{problem}. It is replaced as soon as a majority of the members is online and agrees:"
@@ -201,7 +203,7 @@ class MemberRepair:
         self._retry_seconds = min(self._retry_seconds * 1.5 + 0.2, _RETRY_SECONDS_MAX)
         return result
 
-    async def _remove(
+    async def _remove_member(
         self, member: MemberStatus, compared: Sequence[MemberStatus], reason: str
     ) -> None:
         current = await self._etcd.member_api.all()

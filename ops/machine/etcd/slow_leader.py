@@ -23,7 +23,7 @@ async def hand_over_if_slow(
 ) -> None:
     """Transfer the leadership if the machine `name` leads and is slow. Raises MetastoreUnavailable.
 
-    With the records in PostgreSQL, etcd has no list of slow nodes, and requests do not wait for it.
+    With metadata in PostgreSQL, etcd has no list of slow nodes, and requests do not wait for it.
     """
     own = next((member for member in members if member.leader and member.name == name), None)
     if own is None:

@@ -31,7 +31,7 @@ from ops.processes.node.restart_gate import RestartGate
 from ops.processes.node.stats import build_stats_handler, count_gateway_connections
 from ops.processes.output import print_status
 from ops.processes.recovery_setting import follow_recovery_speed
-from ops.runtime.process_metrics import ProcessWatch
+from ops.runtime.process_metrics import ProcessMonitor
 from ops.store.cluster_settings import open_cluster
 from ops.store.drive_probe import run_on_drives
 from ops.store.metadata_age import read_metadata_state
@@ -102,7 +102,7 @@ class NodeOptions:
 
 async def run_node(options: NodeOptions, stop: asyncio.Event, ready: Callable[[], None]) -> None:
     """Run a storage node until `stop` is set or another process takes its name."""
-    watch = ProcessWatch("node").start()
+    watch = ProcessMonitor("node").start()
     health = NodeHealth(watch)
     async with contextlib.AsyncExitStack() as stack:
         stack.callback(watch.stop)
@@ -147,7 +147,7 @@ async def _serve_node(
         stack.callback(node.trouble.close)
         record = _node_record(options, await _listen(server, options), run, clock)
         server.name = node_server_name(record.name)  # the port may have been chosen just now
-        await _listen_locally(server, options.cluster, record.address)
+        await _listen_on_local_socket(server, options.cluster, record.address)
         age = RollbackDetector(
             metastore, cluster.cluster_id, node.reports, node.is_in_place, clock, randomness
         )
@@ -261,7 +261,9 @@ async def _unregister_and_drain(
         await clock.sleep(PORT_CLOSE_DELAY_SECONDS)
 
 
-async def _listen_locally(server: RpcServer, cluster: ClusterSettings, address: str) -> None:
+async def _listen_on_local_socket(
+    server: RpcServer, cluster: ClusterSettings, address: str
+) -> None:
     """Under `ostraka up`, let the machine's own gateway and keeper connect without TLS."""
     if cluster.machine_directory:
         name = local_socket_name(cluster.machine_directory, address)

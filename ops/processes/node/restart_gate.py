@@ -1,4 +1,4 @@
-"""Observes the cluster for a node, to tell when it has settled after a start and when it may stop.
+"""Tells a node when the cluster has recovered from its restart, and when it may safely stop.
 
 The rules are in `ops.health.restarts`.
 """
@@ -19,8 +19,8 @@ from ops.errors import OperationFailed
 from ops.health.restarts import (
     NodeTraffic,
     RestartInputs,
-    why_node_is_unsettled,
     why_node_must_not_stop,
+    why_restart_must_wait,
 )
 from ops.keeper.job_status import read_job_statuses
 from ops.keeper.repair.damage_marks import read_marks
@@ -38,8 +38,8 @@ from storage_node.node import Node
 from storage_node.rpc.client import RemoteNodeClient
 
 SETTLED_SECONDS_MIN = 4.0
-"""How long a cluster must look settled. The keeper's published state lags by up to two seconds, and
-the gateways poll the nodes every second.
+"""How long the rolling restart checks must keep passing. The keeper's published state lags by up to
+two seconds, and the gateways poll the nodes every second.
 """
 POLL_SECONDS = 1.0
 PEER_CONNECT_TIMEOUT_SECONDS = 2.0
@@ -49,7 +49,7 @@ _RestartRule = Callable[[RestartInputs, str], str]
 log = logging.getLogger("ostraka.node")
 
 
-class _SustainedApproval:
+class _DebouncedSafetyCheck:
     """Reports a restart step as safe only once its check has passed for `SETTLED_SECONDS_MIN`."""
 
     def __init__(self, evaluate: Callable[[], Awaitable[str]], clock: Clock, purpose: str) -> None:
@@ -92,8 +92,8 @@ class RestartGate:
         self._settings = settings
         self._clock = clock
         self._maps = MapStore(metastore)
-        self._settling = _SustainedApproval(
-            lambda: self._evaluate(why_node_is_unsettled), clock, "to become ready"
+        self._settling = _DebouncedSafetyCheck(
+            lambda: self._evaluate(why_restart_must_wait), clock, "to become ready"
         )
         self._settled_without: frozenset[str] | None = None
         """The paths of the drives that were lost when the node settled."""
@@ -103,7 +103,7 @@ class RestartGate:
     async def why_unsettled(self) -> str:
         """Return why no other node should be stopped yet, or else "".
 
-        Once settled, a node stays so until one of its own drives fails or returns.
+        Once "", the result stays so until one of this node's drives fails or returns.
         """
         async with self._lock:
             lost = frozenset(one.path for one in self._node.reports() if one.condition in LOST)
@@ -119,23 +119,23 @@ class RestartGate:
     async def wait_until_safe_to_stop(self, has_gateways: Callable[[], bool]) -> None:
         """Return once this node can stop without failing requests.
 
-        The node then holds the turn to stop, which ends together with its registration.
+        The node then holds the cluster-wide stop lock, which expires with its registration.
         """
-        stopping = _SustainedApproval(self._take_turn_to_stop_if_safe, self._clock, "to stop")
+        stopping = _DebouncedSafetyCheck(self._take_stop_lock_if_safe, self._clock, "to stop")
         while has_gateways() and await stopping.reason_to_wait():
             await self._clock.sleep(POLL_SECONDS)
 
-    async def _take_turn_to_stop_if_safe(self) -> str:
-        """Take or keep the turn to stop, and give it up if stopping is not safe.
+    async def _take_stop_lock_if_safe(self) -> str:
+        """Take or keep the lock that lets one node stop at a time, or release it if unsafe.
 
-        Another node may have stopped between the check and the taking of the turn. The checks that
-        confirm the result run under the turn, and notice that.
+        Another node may have stopped between the check and the taking of the lock. The checks that
+        confirm the result run under the lock, and notice that.
         """
         try:
             if reason := await self._evaluate(why_node_must_not_stop):
-                await self._registrar.give_up_turn_to_stop()
+                await self._registrar.release_stop_lock()
                 return reason
-            return "" if await self._registrar.take_turn_to_stop() else "another node is stopping"
+            return "" if await self._registrar.acquire_stop_lock() else "another node is stopping"
         except MetastoreUnavailable:
             return "etcd does not respond"
 

@@ -30,9 +30,9 @@ from ops.rebuild.embedded.recovery import (
     recover_recent_objects,
     require_log_drives,
 )
-from ops.rebuild.embedded.store_run import clear_lineage_choice, record_store_start
+from ops.rebuild.embedded.store_run import clear_metadata_choice, record_store_start
 from ops.rebuild.embedded.survey import survey_store
-from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessWatch
+from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessMonitor
 from ops.runtime.verbs import StorageVerb
 from ops.store.directory import StoreDirectoryError, upgrade_marker_format
 from ops.store.serve_map import next_map, out_or_drained_slots
@@ -103,8 +103,8 @@ async def run_storage(
                 admission.run_id,
             )
             admission.flushed = drives.metadata_log.flushed
-            clear_lineage_choice(settings, survey)
-            watch = ProcessWatch("storage").start()
+            clear_metadata_choice(settings, survey)
+            watch = ProcessMonitor("storage").start()
             server = _build_rpc_server(node, owner, drives, watch)
             await server.listen_unix(settings.storage_socket)
             if held is not None:
@@ -151,7 +151,7 @@ async def _update_map(
 
 
 def _build_rpc_server(
-    node: Node, owner: SqliteOwner, drives: StoreDrives, watch: ProcessWatch
+    node: Node, owner: SqliteOwner, drives: StoreDrives, watch: ProcessMonitor
 ) -> RpcServer:
     return RpcServer(
         {
@@ -192,7 +192,7 @@ async def _start_metadata_log(
     copies = required_log_copy_count(cluster_map)
     try:
         await asyncio.to_thread(upgrade_marker_format, Path(settings.directory))
-        unsure = owner.unconfirmed_blobs()
+        unsure = owner.possibly_torn_blobs()
         metadata_log = MetadataLog(
             node, derive_log_secret(settings.cluster_key), copies, len(cluster_map.drives), run
         )

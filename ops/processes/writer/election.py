@@ -76,7 +76,7 @@ class WriterTerm:
 
 
 class WriterElection:
-    """Stands for election as the writer of the keeper `name`."""
+    """Campaigns in etcd to make the process of keeper `name` the active metadata writer."""
 
     def __init__(self, membership: Metastore, name: str, clock: Clock) -> None:
         self._membership = membership
@@ -84,7 +84,7 @@ class WriterElection:
         self._clock = clock
 
     async def try_to_win(self, wait_seconds: float) -> WriterTerm | None:
-        """Wait up to `wait_seconds` for a vacancy, and return the term if this process wins.
+        """Wait up to `wait_seconds` to become the active writer. Return the leadership if won.
 
         Raises MetastoreUnavailable.
         """
@@ -103,7 +103,7 @@ class WriterElection:
         return WriterTerm(leadership) if has_won else None
 
     async def depose_predecessor(self) -> None:
-        """End the term of this keeper's crashed writer, so that clients need not wait for its lease.
+        """Revoke the leadership of this keeper's crashed writer before its lease expires.
 
         Raises MetastoreUnavailable.
         """

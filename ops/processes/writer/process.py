@@ -1,4 +1,4 @@
-"""The main function of the writer process: stands for election, and serves the records."""
+"""The main function of the process that, once elected, writes the metadata to PostgreSQL."""
 
 import asyncio
 import contextlib
@@ -73,7 +73,7 @@ async def _join_and_run(cluster: ClusterSettings, settings: WriterSettings, name
 
 
 class WriterProcess:
-    """Serves the records whenever it can use the database and no other process is elected."""
+    """Serves metadata writes whenever it can use PostgreSQL and no other process is elected."""
 
     def __init__(
         self,
@@ -117,7 +117,7 @@ class WriterProcess:
                 # After a problem, do not wait, so that its end is reported promptly.
                 wait_seconds = 0.0 if self._problem else DATABASE_CHECK_SECONDS
                 if term := await self._election.try_to_win(wait_seconds):
-                    await self._run_term(term)
+                    await self._run_while_elected(term)
                 self._set_and_log_problem("")
             except DatabaseInUse as error:
                 self._set_and_log_problem(str(error))
@@ -127,7 +127,7 @@ class WriterProcess:
                 self._set_and_log_problem(str(error))
                 await self._clock.sleep(RETRY_SECONDS)  # lets the other writers go first
 
-    async def _run_term(self, term: WriterTerm) -> None:
+    async def _run_while_elected(self, term: WriterTerm) -> None:
         self._is_elected = True
         try:
             await run_until_first_ends(term.hold(), self._serve(term))

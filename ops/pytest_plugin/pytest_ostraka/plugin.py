@@ -13,7 +13,7 @@ from pytest_ostraka.sandbox import Sandbox, run_sandbox
 from pytest_ostraka.variables import Variables
 
 _PROGRAM_VARIABLE = "PYTEST_OSTRAKA_PROGRAM"
-"""The name does not start with OSTRAKA_, because the program rejects such unknown variables."""
+"""The variable that names the program. It avoids OSTRAKA_, where unknown names are rejected."""
 _SANDBOX_STASH_KEY = pytest.StashKey[Sandbox]()
 _VARIABLES_STASH_KEY = pytest.StashKey[Variables]()
 _INITIAL_VARIABLES = pytest.StashKey[dict[str, str]]()
@@ -104,7 +104,7 @@ def ostraka_faults(ostraka: Sandbox) -> Faults:
 def pytest_fixture_setup(
     fixturedef: "pytest.FixtureDef[Any]", request: pytest.FixtureRequest
 ) -> Generator[None, object, object]:
-    """Let a fixture that outlives a test override the variables for as long as it is active."""
+    """Let a fixture that outlives a test override the AWS_* variables while it is active."""
     if fixturedef.scope == "function":
         return (yield)
     with request.config.stash[_VARIABLES_STASH_KEY].record_overrides(fixturedef):

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 
 
 class Variables:
-    """The values that the variables must have between tests. None means that one is unset.
+    """The values that the AWS_* environment variables must have between tests. None is unset.
 
     Undoing a patch that is older than the sandbox brings back the user's real endpoint and keys, so
     setting the variables once is not enough.
@@ -46,7 +46,7 @@ class Variables:
             self.apply()
 
     def apply(self) -> None:
-        """Set the sandbox's values, except those that an active fixture has overridden."""
+        """Point the AWS_* variables at the sandbox, except those an active fixture overrides."""
         wanted = dict(self._sandbox)
         for changes in self._overrides.values():
             wanted |= changes

@@ -6,7 +6,7 @@ it is complete.
 
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, RecordError, decode
-from gateway.metadata.snapshots import decode_changes, filter_included
+from gateway.metadata.snapshots import decode_changes, drop_excluded_keys
 from ops.errors import OperationFailed
 from ops.rebuild.restore import (
     NewestSnapshot,
@@ -25,14 +25,14 @@ REPORT_EVERY_PARTS = 100
 async def apply_snapshot_to_draft(
     draft: MetadataDraft, newest: NewestSnapshot, cluster_key: bytes, report: Reporter
 ) -> ClusterMap:
-    """Apply all parts of the newest snapshot to the draft, at the snapshot's last revision.
+    """Write the newest snapshot into a new metadata file (`draft`), at its last revision.
 
     Return its map. Raises OperationFailed, UnreadableBlob, RecordError and MetastoreUnavailable.
     """
     plan, found = newest.plan, newest.found
     revision = plan.end.last_revision
     for number, part in enumerate(plan.parts, 1):
-        draft.apply(filter_included(decode_changes(await newest.read(part))), revision)
+        draft.apply(drop_excluded_keys(decode_changes(await newest.read(part))), revision)
         if number % REPORT_EVERY_PARTS == 0:
             report(f"read {number} of {len(plan.parts)} metadata parts from the drives")
     draft.apply(build_snapshot_part_records(plan, found), revision)
@@ -40,14 +40,14 @@ async def apply_snapshot_to_draft(
 
 
 def check_draft(draft: MetadataDraft, cluster_key: bytes) -> ClusterMap:
-    """Check that the draft belongs to the key, and return its map. Raises OperationFailed."""
+    """Check rebuilt metadata against the cluster key and return its map. Raises OperationFailed."""
     cluster = draft.get(CLUSTER)
     require_cluster_key(None if cluster is None else cluster.value, cluster_key)
     return read_draft_map(draft)
 
 
 def read_draft_map(draft: MetadataDraft) -> ClusterMap:
-    """Return the draft's cluster map. Raises OperationFailed if it is missing or unreadable."""
+    """Return the rebuilt metadata's cluster map. Raises OperationFailed if it cannot be read."""
     current = draft.get(keys.MAP_CURRENT)
     if current is not None:
         try:

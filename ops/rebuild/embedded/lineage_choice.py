@@ -14,8 +14,8 @@ from ops.errors import OperationFailed, convert_errors
 from ops.store.directory import StoreDirectoryError, flush_directory, lock_directory, write_durably
 from ops.store.file_owner import switch_to_directory_owner
 from placement.metastore.sqlite.lineage import (
-    DisputeReason,
-    LineageDispute,
+    ConflictReason,
+    MetadataConflict,
     MetadataCopy,
     RecoveryOption,
 )
@@ -23,13 +23,13 @@ from storage_node.formats.checked_fields import has_valid_checksum, with_checksu
 from storage_node.formats.layout import SEGMENTS
 
 CHOICE_NAME = "keep.json"
-"""The file in DIR/run that holds the operator's choice until the next successful start."""
+"""The file in DIR/run that names the metadata copy to keep, until the next successful start."""
 
 log = logging.getLogger("ostraka.metadata")
 
 
 def record_choice(directory: Path, drive: Path | None) -> None:
-    """Record that the store continues from `drive`, or DIR if None. Raises OperationFailed."""
+    """Save the choice to keep the metadata of `drive`, or DIR if None. Raises OperationFailed."""
     if not (directory / "run").is_dir():
         raise OperationFailed(
             f"{directory} is not a store: give --dir the directory of `ostraka serve`"
@@ -78,7 +78,7 @@ def format_keep_command(directory: Path, drive: str | None = None) -> str:
 
 
 def describe_outvoted_drive(directory: Path) -> str:
-    """Return the message that explains why an outvoted drive is not used, and the remedy."""
+    """Return the error and remedy for a drive whose metadata has diverged from the majority's."""
     return (
         "it holds changes that the rest of the store does not, so it comes from a clone or was "
         "left out of a restore. Put the store's own drive back. To use this drive and discard "
@@ -86,10 +86,10 @@ def describe_outvoted_drive(directory: Path) -> str:
     )
 
 
-def describe_dispute(
-    dispute: LineageDispute, paths: Mapping[MetadataCopy, str], directory: Path
+def describe_divergence(
+    dispute: MetadataConflict, paths: Mapping[MetadataCopy, str], directory: Path
 ) -> str:
-    """Return a message that says which copies disagree and gives the command for each option."""
+    """Return a message that lists the diverged metadata copies and the command to keep each."""
 
     def names(copies: Iterable[MetadataCopy]) -> str:
         return ", ".join(sorted(paths[copy] for copy in copies))
@@ -98,7 +98,7 @@ def describe_dispute(
         command = format_keep_command(
             directory, paths[option.keep] if option.keep.is_drive else None
         )
-        if dispute.reason is DisputeReason.FORKED:
+        if dispute.reason is ConflictReason.FORKED:
             goal = (
                 f"To continue from the state of {names(option.holders)} and discard the other "
                 "changes"
@@ -112,7 +112,7 @@ def describe_dispute(
             )
         return f"{goal}, run `{command}`."
 
-    if dispute.reason is DisputeReason.FORKED:
+    if dispute.reason is ConflictReason.FORKED:
         cause = (
             "DIR and the drives come from different copies of this store that were each started, "
             "and no copy has a clear majority"

@@ -20,7 +20,7 @@ from ops.errors import OperationFailed, convert_errors
 from ops.rebuild.embedded.lineage_choice import format_keep_command
 from ops.rebuild.embedded.recovery import (
     fail_unless_drives_marked_lost,
-    has_drives_log,
+    has_log_on_drives,
     highest_incarnation,
     progress_reporter,
     read_drive_identities,
@@ -70,7 +70,7 @@ REVISIONS_SKIPPED = 1_000_000
 
 
 class OpenedMetadata(NamedTuple):
-    """The opened metadata store and its incarnation, which increases with each rebuild or restore.
+    """The opened metadata store and its generation number, which each rebuild or restore raises.
 
     `held` is set if recent changes are missing from the metadata and may survive only as shards.
     """
@@ -92,7 +92,7 @@ async def open_metadata(
 ) -> OpenedMetadata:
     """Open the store's metadata, restoring it from the drives if it is lost, damaged or stale.
 
-    `survey` says which copies of the metadata belong to the store's branch.
+    `survey` says which copies of the metadata have not diverged and may be used.
     """
     path = str(Path(settings.directory, "metadata", "metadata.sqlite"))
     older = _StalePosition()
@@ -132,7 +132,7 @@ def _apply_drives_log(settings: ProcessSettings, path: str) -> _StalePosition | 
             path,
             lambda since: read_drives_log(settings, since),
             partial(require_log_drives, settings=settings),
-            lambda: has_drives_log(settings, path),
+            lambda: has_log_on_drives(settings, path),
             progress_reporter(settings),
         )
 
@@ -258,7 +258,7 @@ async def _restore_from_drives(
                 # left over from a first start that failed early
                 move_database(path, path + REPLACED_SUFFIX)
                 return
-            advice = _other_choice_advice(settings, survey)
+            advice = _too_few_drives_advice(settings, survey)
             raise OperationFailed(f"the metadata {problem}, and {error}{advice}") from error
         end = newest.plan.end
         since = LogPosition(end.last_revision, TermId(end.incarnation, 0))
@@ -267,7 +267,7 @@ async def _restore_from_drives(
                 copied_map = await apply_snapshot_to_draft(
                     draft, newest, settings.cluster_key, report_progress
                 )
-                _reject_map_of_cluster(copied_map)
+                _reject_migrated_drives(copied_map)
                 is_complete = await _replay_log(settings, draft, since, drives_mark)
                 # Only the log knows the drives that were marked out after the snapshot.
                 current_map = read_draft_map(draft) if is_complete else copied_map
@@ -283,8 +283,8 @@ async def _restore_from_drives(
                 ) from error
 
 
-def _other_choice_advice(settings: ProcessSettings, survey: StoreSurvey) -> str:
-    """Return what to do if an operator chose so few drives that they lack the metadata, or ""."""
+def _too_few_drives_advice(settings: ProcessSettings, survey: StoreSurvey) -> str:
+    """Return advice for an operator who chose to keep too few drives to restore from, or ""."""
     if survey.discards_metadata:
         drive = None
     elif survey.is_chosen and survey.rejected:
@@ -298,7 +298,7 @@ def _other_choice_advice(settings: ProcessSettings, survey: StoreSurvey) -> str:
     )
 
 
-def _reject_map_of_cluster(cluster_map: ClusterMap) -> None:
+def _reject_migrated_drives(cluster_map: ClusterMap) -> None:
     if any(drive.node != NODE for drive in cluster_map.drives):
         raise OperationFailed(
             "the drives belong to newer metadata, because this store was "
@@ -309,7 +309,7 @@ def _reject_map_of_cluster(cluster_map: ClusterMap) -> None:
 def _require_enough_drives(
     settings: ProcessSettings, cluster_map: ClusterMap, reports: Mapping[str, DriveReport]
 ) -> None:
-    """Raise OperationFailed if the metadata with this map may not be the newest."""
+    """Raise OperationFailed if so many drives are missing that they may hold newer metadata."""
     unneeded = out_or_drained_slots(cluster_map)
     offline = [
         drive.path
@@ -332,7 +332,7 @@ def _start_new_incarnation(
     drives_mark: MetadataMark | None,
     older: _StalePosition,
 ) -> None:
-    """Give a restored snapshot a new incarnation, and record that it lacks recent changes."""
+    """Give restored metadata a new generation number, and record that it lacks recent changes."""
     end = plan.end
     incarnations = [identity.incarnation for _, identity in drives]
     later = max(*incarnations, end.incarnation, older.incarnation) + 1
@@ -378,7 +378,7 @@ async def _restore_from_log(
     return is_complete
 
 
-def _is_restored_key(kv: KeyValue) -> bool:
+def _should_restore_key(kv: KeyValue) -> bool:
     """Return whether a key should be restored from the metadata log.
 
     The snapshot's progress is included, so that the keeper does not consider the metadata stale.
@@ -395,7 +395,7 @@ async def _replay_log(
     """Apply the drives' log to a new metadata file, and return whether no change is missing."""
     assert since.place is not None
     drives_log = await asyncio.to_thread(read_drives_log, settings, since)
-    revision = apply_log_to_draft(draft, drives_log, since, _is_restored_key)
+    revision = apply_log_to_draft(draft, drives_log, since, _should_restore_key)
     if revision is None:
         return False
     newest = MetadataMark(settings.cluster_id, since.place.incarnation, revision)

@@ -90,7 +90,7 @@ async def temporary_node(
 ) -> AsyncIterator[tuple[Node, Mapping[str, NodeInterface]]]:
     """Serve the drives temporarily, without a cluster map, to read metadata from them.
 
-    The drives keep their incarnation and their log, so the old metadata stays usable.
+    The drives keep their generation number and log, so the old metadata stays usable.
     """
     from ops.rebuild.served_node import serve_node_on_private_socket
 
@@ -155,7 +155,7 @@ def read_drives_log(settings: ProcessSettings, since: LogPosition) -> LogTail:
     return replace(found, slots={drive.path: drive.slot for drive in settings.drives})
 
 
-def has_drives_log(settings: ProcessSettings, path: str) -> bool:
+def has_log_on_drives(settings: ProcessSettings, path: str) -> bool:
     """Return whether the drives hold a log for the metadata file at `path` or for newer
     metadata.
     """
@@ -174,11 +174,11 @@ def has_drives_log(settings: ProcessSettings, path: str) -> bool:
 
 def require_log_drives(found: LogTail, settings: ProcessSettings) -> None:
     """Raise OperationFailed if the latest metadata changes may exist only on missing drives."""
-    if found.drives_needed:
+    if found.missing_drives_needed:
         fail_unless_drives_marked_lost(
             settings,
             found.offline,
-            found.drives_needed,
+            found.missing_drives_needed,
             "they may hold the only copy of the latest metadata changes",
         )
 
@@ -229,9 +229,9 @@ class MetadataRevisionRecorder:
         while True:
             self._owner.stop_if_damaged()
             if self._floor_revision != self._owner.revision:
-                await self._advance_log_floor()
+                await self._allow_log_truncation()
             self._writer.write(
-                self._current_metadata_mark(), usable_drives_by_path(self._node.reports())
+                self._metadata_position(), usable_drives_by_path(self._node.reports())
             )
             await asyncio.sleep(
                 pause_until_tick(
@@ -239,7 +239,7 @@ class MetadataRevisionRecorder:
                 )
             )
 
-    async def _advance_log_floor(self) -> None:
+    async def _allow_log_truncation(self) -> None:
         """Allow the metadata log to discard the records that the snapshot on the drives covers."""
         with contextlib.suppress(RecordError, MetastoreUnavailable):  # retried in the next round
             revision = self._owner.revision
@@ -251,12 +251,12 @@ class MetadataRevisionRecorder:
                 await self._owner.trim_backlog(floor.covered)
             self._floor_revision = revision
 
-    def _current_metadata_mark(self) -> MetadataMark:
+    def _metadata_position(self) -> MetadataMark:
         return MetadataMark(self._cluster_id, self._incarnation, self._owner.revision)
 
     async def finish(self) -> None:
         """Stop the background task and record the final revision. Call this at a clean shutdown."""
         if self._task is not None:
             self._task.cancel()
-            mark, roots = self._current_metadata_mark(), usable_drives_by_path(self._node.reports())
+            mark, roots = self._metadata_position(), usable_drives_by_path(self._node.reports())
             await asyncio.to_thread(self._writer.finish, mark, roots)

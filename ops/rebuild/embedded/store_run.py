@@ -11,7 +11,7 @@ from ops.rebuild.embedded.survey import StoreSurvey
 from ops.store.metadata_age import supersede_incarnations
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import Put, Txn
-from placement.metastore.sqlite.lineage import LineagePosition, encode_lineage
+from placement.metastore.sqlite.lineage import HistoryPosition, encode_lineage
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import Randomness
 from storage_node.io.files import OsFileLayer
@@ -30,14 +30,14 @@ async def record_store_start(
 ) -> tuple[int, DivergedDriveGuard]:
     """Record this start of the store in the metadata. Raises OperationFailed.
 
-    Returns the metadata's incarnation, and a check that rejects drives with a diverged branch.
+    Returns the metadata's generation number, and a check that rejects diverged drives.
     """
     try:
         if survey.is_chosen:
             incarnation = await supersede_incarnations(owner, survey.incarnation)
         runs = survey.agreement.next_lineage(
             randomness.token(RUN_ID_SIZE_BYTES),
-            LineagePosition(incarnation, owner.revision),
+            HistoryPosition(incarnation, owner.revision),
             merges=survey.is_chosen,
         )
         await owner.txn(Txn((), (Put(keys.LINEAGE, encode_lineage(runs, settings.cluster_id)),)))
@@ -53,7 +53,7 @@ async def record_store_start(
     )
 
 
-def clear_lineage_choice(settings: ProcessSettings, survey: StoreSurvey) -> None:
+def clear_metadata_choice(settings: ProcessSettings, survey: StoreSurvey) -> None:
     """Delete the file in which an operator chose between diverged copies of the metadata.
 
     Call this once the drives have recorded the new start.

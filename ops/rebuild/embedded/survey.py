@@ -1,5 +1,4 @@
-"""The first step of opening a store of `serve`: lock its drives, and check that they and DIR share
-one branch.
+"""Locks the drives of `serve` at startup, and checks that their metadata agrees with DIR's.
 
 Nothing is written here, so a failed check leaves DIR and the drives unchanged. The rules are in
 `placement.metastore.sqlite.lineage`.
@@ -19,18 +18,18 @@ import msgspec
 from gateway.metadata import keys
 from ops.config.process_settings import DriveEntry, drive_entries
 from ops.errors import OperationFailed
-from ops.rebuild.embedded.lineage_choice import describe_dispute, read_choice
+from ops.rebuild.embedded.lineage_choice import describe_divergence, read_choice
 from ops.store.directory import StoreDirectory, cluster_key_recovery_advice
 from ops.store.drive_probe import run_on_drives
 from placement.errors import MetastoreUnavailable
 from placement.metastore.sqlite.commit_log import LogRecord
 from placement.metastore.sqlite.lineage import (
-    LineageAgreement,
-    LineageDispute,
-    LineagePosition,
+    HistoryPosition,
     LogRedundancy,
+    LogTermRevisions,
+    MetadataConflict,
     MetadataCopy,
-    TermSpan,
+    MetadataCopyChoice,
     decode_lineage,
     reconcile_copies,
 )
@@ -53,20 +52,21 @@ class StoreSurvey(msgspec.Struct, frozen=True):
     """The result of comparing DIR and the drives. Call `files.release()` once the drives are open.
 
     In `drives`, those that must not be read have `is_withheld` set. `is_chosen` means that an
-    operator settled a dispute, so the rejected drives are taken over. `incarnation` is the highest
-    that any drive has seen. `log` holds only the last records of each drive.
+    operator chose among diverged copies, so the rejected drives are taken over. `incarnation` is
+    the highest metadata generation that any drive has seen. `log` holds only the last records of
+    each drive.
     """
 
     files: PrelockedFiles
     drives: list[DriveEntry]
-    agreement: LineageAgreement
+    agreement: MetadataCopyChoice
     is_chosen: bool
     incarnation: int
     log: LogTail
 
     @property
     def discards_metadata(self) -> bool:
-        """Whether DIR's metadata belongs to the branch that the operator chose to discard."""
+        """Whether DIR's metadata is one of the diverged copies that the operator rejected."""
         return any(not copy.is_drive for copy in self.agreement.rejected)
 
     @property
@@ -105,15 +105,15 @@ def survey_store(
     # A file with pages of different ages can look like another branch. It is rebuilt from the
     # drives as usual.
     if own is not None and (
-        isinstance(reconcile_copies([*paths, own], redundancy), LineageAgreement)
+        isinstance(reconcile_copies([*paths, own], redundancy), MetadataCopyChoice)
         or _read_metadata_log_position(directory, cluster_id, verifies=True) is not None
     ):
         paths[own] = str(directory)
     try:
         if not any(one.records for one in found.values()):
-            is_disputed = isinstance(reconcile_copies(list(paths), redundancy), LineageDispute)
+            is_disputed = isinstance(reconcile_copies(list(paths), redundancy), MetadataConflict)
             _reject_wrong_key(directory, cluster_key, list(found), is_disputed=is_disputed)
-        agreement, is_chosen = _resolve_lineage(directory, paths, redundancy)
+        agreement, is_chosen = _choose_copies(directory, paths, redundancy)
     except OperationFailed:
         files.release()
         raise
@@ -145,7 +145,7 @@ def survey_store(
 
 
 def survey_directory(directory: StoreDirectory) -> StoreSurvey:
-    """Survey a store for an offline command. Raises OperationFailed if `serve` must run first."""
+    """Compare a stopped store's DIR and drives. Raises OperationFailed if it must start first."""
     drives = drive_entries(directory.drives)
     survey = survey_store(directory.path, directory.cluster_id, directory.cluster_key, drives)
     if survey.is_chosen:
@@ -160,10 +160,11 @@ def survey_directory(directory: StoreDirectory) -> StoreSurvey:
 def _reject_wrong_key(
     directory: Path, cluster_key: bytes, drives: Sequence[str], *, is_disputed: bool
 ) -> None:
-    """Raise OperationFailed if the key did not write the drives' log.
+    """Raise OperationFailed if the drives' metadata log was written with another cluster key.
 
-    With a wrong key the log is invisible, and the drives would look outdated or empty. DIR's own key
-    is checked here only if the lineage is disputed, because opening the metadata checks it exactly.
+    With a wrong key the log is invisible, and the drives would look outdated or empty. DIR's own
+    key is checked here only if the copies have diverged, because opening the metadata checks it
+    exactly.
     """
 
     def has_foreign_log(path: str) -> bool:
@@ -186,20 +187,20 @@ def _reject_wrong_key(
     )
 
 
-def _resolve_lineage(
+def _choose_copies(
     directory: Path, paths: Mapping[MetadataCopy, str], redundancy: LogRedundancy
-) -> tuple[LineageAgreement, bool]:
-    """Return the copies to continue from, and whether an operator chose them. Raises
+) -> tuple[MetadataCopyChoice, bool]:
+    """Return the metadata copies to use, and whether an operator chose them. Raises
     OperationFailed.
     """
     decision = reconcile_copies(list(paths), redundancy)
     wanted = read_choice(directory)
     chosen = next((copy for copy, path in paths.items() if os.path.realpath(path) == wanted), None)
-    if not isinstance(decision, LineageDispute):
+    if not isinstance(decision, MetadataConflict):
         return decision, bool(decision.rejected) and chosen in decision.accepted
-    if chosen is not None and (option := decision.option_of(chosen)) is not None:
+    if chosen is not None and (option := decision.option_keeping(chosen)) is not None:
         return option.agreement, True
-    raise OperationFailed(describe_dispute(decision, paths, directory))
+    raise OperationFailed(describe_divergence(decision, paths, directory))
 
 
 def _derive_log_redundancy(
@@ -238,9 +239,9 @@ def _build_metadata_copy(state: MetadataFileState, cluster_id: bytes) -> Metadat
     return MetadataCopy(
         None,
         decode_lineage(state.value, cluster_id),
-        committed=LineagePosition(state.place.incarnation, state.revision),
-        logged=LineagePosition(state.place.incarnation, state.logged),
-        term=TermSpan(state.place, state.revision, state.revision),
+        committed=HistoryPosition(state.place.incarnation, state.revision),
+        logged=HistoryPosition(state.place.incarnation, state.logged),
+        term=LogTermRevisions(state.place, state.revision, state.revision),
     )
 
 

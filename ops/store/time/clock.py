@@ -124,7 +124,7 @@ class StoreClock(Clock):
             await self._read()
 
     async def work(self) -> None:
-        """Compare the time with the wall clock, and save what has changed. This is a keeper's job."""
+        """Compare the store's time with the wall clock, and save any change. A keeper runs this."""
         state = self.state
         # Under `serve`, every commit writes to the drives.
         is_resting = (

@@ -15,18 +15,18 @@ SECOND_NS: Final = 10**9
 TOLERANCE_NS: Final = 5 * SECOND_NS
 """The difference between the store's time and the wall clock that counts as a clock jump."""
 RECORD_PROPAGATION_NS: Final = 30 * SECOND_NS
-"""The time allowed for a record to be committed and to reach another machine."""
+"""The time allowed for a saved clock reading to be committed and to reach another machine."""
 FORWARD_STEP_WAIT_NS: Final = 15 * 60 * SECOND_NS
 """The longest wait before the store's time follows a forward clock jump. That deletes nothing."""
 CONFIRMATION_WAIT_NS: Final = 86400 * SECOND_NS
 """The longest wait before a forward clock jump may expire data, or a backward one is followed."""
 BOOT_GRACE_NS: Final = 5 * 60 * SECOND_NS
-"""For this long after a reboot, a jump ahead is taken for the time service setting the clock."""
+"""For this long after a reboot, a forward clock jump is assumed to be a time service correction."""
 RECORDED_CLOCK_STEPS_MAX: Final = 16
 
 
-class ForwardStep(NamedTuple):
-    """A step of `size_ns` to `end_ns`. Dates from `start_ns` on may be too early by that much."""
+class ForwardClockStep(NamedTuple):
+    """A clock jump of `size_ns` to `end_ns`. Dates from `start_ns` on may be that much early."""
 
     start_ns: int
     end_ns: int
@@ -34,7 +34,7 @@ class ForwardStep(NamedTuple):
 
 
 class StoreTime(Record, frozen=True, kw_only=True):
-    """The store's time at one uptime of one boot of a machine. All waits count from that uptime."""
+    """A reading of the store's clock, paired with a machine's uptime. Waits count from it."""
 
     boot_id: str
     uptime_ns: int
@@ -45,16 +45,16 @@ class StoreTime(Record, frozen=True, kw_only=True):
     """Rises with each write, so a record that was restored from a backup has a lower one."""
     unconfirmed_ns: int = 0
     confirming_ns: int = 0
-    """The part of `unconfirmed_ns` that is confirmed when `confirmation_wait_ns` ends."""
+    """Time skipped by clock jumps that counts toward expiry once `confirmation_wait_ns` ends."""
     confirmation_wait_ns: int = 0
     jump_ns: int = 0
-    """How far the wall clock is ahead of the store's time. The store steps after `jump_wait_ns`."""
+    """The wall clock's lead over the store's time, which follows it after `jump_wait_ns`."""
     jump_wait_ns: int = 0
     boot_grace_ns: int = 0
     ended_jump_ns: int = 0
-    """The size of the last jump from which the wall clock returned, at `jump_ended_at_ns`."""
+    """The size of the last wall clock jump that was undone, which was at `jump_ended_at_ns`."""
     jump_ended_at_ns: int = 0
-    steps: tuple[ForwardStep, ...] = ()
+    steps: tuple[ForwardClockStep, ...] = ()
 
     @property
     def catch_up_ns(self) -> int:
@@ -64,7 +64,7 @@ class StoreTime(Record, frozen=True, kw_only=True):
 
 
 def advance(state: StoreTime, uptime_ns: int) -> StoreTime:
-    """Return the state at a later uptime of the same boot."""
+    """Return the store's clock state advanced to a later uptime of the same boot."""
     elapsed_ns = uptime_ns - state.uptime_ns
     return replace(
         state,
@@ -77,9 +77,9 @@ def advance(state: StoreTime, uptime_ns: int) -> StoreTime:
 
 
 def resume(saved: StoreTime, own: StoreTime, wall_ns: int) -> StoreTime:
-    """Continue on the boot of `own` from another boot's record, whose age is unknown.
+    """Resume the store's clock from a state that was saved in another boot, at an unknown time.
 
-    Only the wall clock knows how long the store was off, so that time is unconfirmed.
+    Only the wall clock knows how long the store was off, so that time expires nothing yet.
     """
     state = replace(saved, boot_id=own.boot_id, uptime_ns=own.uptime_ns)
     if wall_ns > saved.time_ns:
@@ -90,7 +90,7 @@ def resume(saved: StoreTime, own: StoreTime, wall_ns: int) -> StoreTime:
 
 
 def adopt(saved: StoreTime, own: StoreTime, wall_ns: int, age_ns_max: int) -> StoreTime:
-    """Carry the time that another machine recently `saved` over to this machine's `own` uptime."""
+    """Return the clock state that another machine just `saved`, rebased on this one's uptime."""
     if -TOLERANCE_NS <= wall_ns - saved.time_ns <= RECORD_PROPAGATION_NS:
         time_ns = wall_ns
     elif 0 <= own.time_ns - saved.time_ns <= age_ns_max + RECORD_PROPAGATION_NS:
@@ -101,9 +101,9 @@ def adopt(saved: StoreTime, own: StoreTime, wall_ns: int, age_ns_max: int) -> St
 
 
 def observe(state: StoreTime, wall_ns: int) -> StoreTime:
-    """Return the state after comparing it with the wall clock, and ending the waits that are over.
+    """Update the store's clock state: detect wall clock jumps, and follow those that have lasted.
 
-    No wait is longer than the difference that it is about, so small corrections pass quickly.
+    The wait is never longer than the jump itself, so small corrections pass quickly.
     """
     jump_ns = wall_ns - state.time_ns
     if abs(jump_ns) <= TOLERANCE_NS:
@@ -133,7 +133,7 @@ def confirm(state: StoreTime, wall_ns: int) -> StoreTime:
 
 
 def _confirm_skipped_time_if_due(state: StoreTime) -> StoreTime:
-    """Confirm the skipped time whose wait is over, and start the wait for any that came later."""
+    """Let time skipped by a clock jump count toward expiry after its wait. Start the next wait."""
     if state.confirming_ns and state.confirmation_wait_ns:
         return state
     left_ns = state.unconfirmed_ns - state.confirming_ns
@@ -148,17 +148,20 @@ def _confirm_skipped_time_if_due(state: StoreTime) -> StoreTime:
 def _step_to_wall_clock(state: StoreTime, wall_ns: int) -> StoreTime:
     size_ns = wall_ns - state.time_ns
     if size_ns > 0:
-        steps = [*state.steps, ForwardStep(state.steady_since_ns - TOLERANCE_NS, wall_ns, size_ns)]
+        steps = [
+            *state.steps,
+            ForwardClockStep(state.steady_since_ns - TOLERANCE_NS, wall_ns, size_ns),
+        ]
     else:  # a step back undoes the steps forward that led beyond it
         steps = [
-            ForwardStep(start, end, size)
+            ForwardClockStep(start, end, size)
             if end <= wall_ns
-            else ForwardStep(start, wall_ns, max(size + size_ns, 0))
+            else ForwardClockStep(start, wall_ns, max(size + size_ns, 0))
             for start, end, size in state.steps
         ]
     if len(steps) > RECORDED_CLOCK_STEPS_MAX:
         starts, ends, sizes = zip(*steps[:2], strict=True)
-        steps[:2] = [ForwardStep(min(starts), max(ends), max(sizes))]
+        steps[:2] = [ForwardClockStep(min(starts), max(ends), max(sizes))]
     unconfirmed_ns = max(state.unconfirmed_ns + size_ns, 0)
     return replace(
         state,
@@ -173,14 +176,14 @@ def _step_to_wall_clock(state: StoreTime, wall_ns: int) -> StoreTime:
     )
 
 
-def latest_date_ns(steps: tuple[ForwardStep, ...], date_ns: int) -> int:
-    """Return the latest time at which something with this date may really have happened."""
+def latest_date_ns(steps: tuple[ForwardClockStep, ...], date_ns: int) -> int:
+    """Return the latest real time that a timestamp may stand for, given the past clock jumps."""
     later = (min(date_ns + size, end) for start, end, size in steps if start <= date_ns < end)
     return max(later, default=date_ns)
 
 
-def earliest_date_ns(steps: tuple[ForwardStep, ...], time_ns: int) -> int:
-    """Return the earliest date that something which happened after this time may have."""
+def earliest_date_ns(steps: tuple[ForwardClockStep, ...], time_ns: int) -> int:
+    """Return the earliest timestamp that an event after `time_ns` may have, given clock jumps."""
     earlier = (max(time_ns - size, start) for start, end, size in steps if start <= time_ns < end)
     return min(earlier, default=time_ns)
 

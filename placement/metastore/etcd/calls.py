@@ -200,7 +200,7 @@ class ResponseStream(_Call):
                 return self.future.result()
             # The window reopens only when the reader needs more, which bounds the buffer.
             if self._unconfirmed_bytes >= STREAM_WINDOW // 2:
-                self._connection.reopen_window(self, self._unconfirmed_bytes)
+                self._connection.grant_flow_credit(self, self._unconfirmed_bytes)
                 self._unconfirmed_bytes = 0
             self._has_news.clear()
             await self._has_news.wait()
@@ -280,7 +280,7 @@ class _Connection(asyncio.Protocol):
             self._ping_timer = self._loop.call_later(PING_INTERVAL_SECONDS, self._ping)
         return stream
 
-    def reopen_window(self, call: _Call, size_bytes: int) -> None:
+    def grant_flow_credit(self, call: _Call, size_bytes: int) -> None:
         self._write(frames.encode_window_update(call.stream_id, size_bytes))
 
     def reset_stream(self, call: _Call) -> None:
@@ -521,7 +521,7 @@ class _Connection(asyncio.Protocol):
         self._send_pending_data()
 
     def _on_ping(self, frame: Frame) -> None:
-        """Acknowledge a ping, but one for bandwidth only once requests fill part of a window.
+        """Acknowledge a ping. For a bandwidth probe, wait until enough data has been sent.
 
         Go's gRPC estimates bandwidth by sending a ping with each response, and every ping is a
         separate packet that wakes this process. It has at most one ping outstanding, so the delay

@@ -22,11 +22,11 @@ from placement.metastore.interface import KeyValue, Range, RangeResult
 from placement.metastore.transactions import EVERYTHING_AFTER
 
 REQUEST_COST_KEYS = 2000
-"""The number of keys that etcd counts in about the time that one more request takes."""
+"""The cost of one more request, as the number of keys that etcd can count in the same time."""
 REQUESTS_PER_PAGE_MAX = 64
 """The maximum number of requests for one page. The last one reads to the end of the range."""
 HISTOGRAM_INTERVALS_MAX = 32_768
-"""The size at which the histogram is discarded, to be learned again."""
+"""The number of intervals at which the histogram of etcd's keys is discarded and relearned."""
 _PAGE_END_GUESSES_MAX = 48
 _GUESS_GROWTH_LOG2 = 3
 """When guessing where a page ends, each guess is at least 2 ** this times as far as the last."""
@@ -84,7 +84,7 @@ class KeyHistogram:
     def _next_range_ends(
         self, begin: bytes, end: bytes, wanted: int, affordable: int, *, skips: bool
     ) -> Iterator[bytes]:
-        """Return the next range ends to try: one known to span few keys, or else guesses."""
+        """Return end keys to try for a page's range: one known to span few keys, or guesses."""
         starts = self._starts
         index = bisect_right(starts, begin) - 1
         expected = 0
@@ -175,22 +175,22 @@ def _log2_key_spacing(kvs: Sequence[KeyValue]) -> int:
 
 def _log2_key_distance(low: bytes, high: bytes) -> int:
     size = max(len(low), len(high))
-    return (_to_number(high, size) - _to_number(low, size)).bit_length() - 8 * size
+    return (_key_to_int(high, size) - _key_to_int(low, size)).bit_length() - 8 * size
 
 
 def _key_at_distance(key: bytes, scale: int) -> bytes:
     """Return the key at the distance 2 ** `scale` after `key`, or `_LAST_KEY` if there is none."""
     size = max(len(key), -(scale // 8))
-    number = _to_number(key, size) + (1 << 8 * size + scale)
+    number = _key_to_int(key, size) + (1 << 8 * size + scale)
     return _LAST_KEY if number >> 8 * size else number.to_bytes(size)
 
 
-def _to_number(key: bytes, size: int) -> int:
+def _key_to_int(key: bytes, size: int) -> int:
     return int.from_bytes(key.ljust(size, b"\x00"))
 
 
 class _PageRead:
-    """The progress of one limited range read. `part` is the next request, or None when complete.
+    """The progress of reading one page in several requests. `part` is the next request, or None.
 
     One key more than the limit is read, to learn whether more follow.
     """

@@ -82,7 +82,7 @@ class BatchPlan:
     """Builds the one query that reads everything that a batch of requests needs."""
 
     def __init__(self, recent: RecentRevisions, revision: int) -> None:
-        """`recent` has the changes up to the current `revision`, for reads of older ones."""
+        """Start a plan. `recent` has the changes up to `revision`, for reads of old revisions."""
         self._recent = recent
         self._revision = revision
         self._keys: dict[bytes, None] = {}
@@ -128,11 +128,11 @@ class BatchPlan:
                 keys[operation.key] = None
             else:
                 start, end = range_bounds(operation.key, operation.range_end)
-                rows = min(self._rows_needed(operation, outermost), RANGE_ROWS_MAX + 1)
+                rows = min(self._count_rows_to_load(operation, outermost), RANGE_ROWS_MAX + 1)
                 self.unlimited_scans += rows > RANGE_ROWS_MAX
                 self._query.scans.append(Scan(start, end, rows))
 
-    def _rows_needed(self, operation: Range | DeleteRange, txn: Txn) -> int:
+    def _count_rows_to_load(self, operation: Range | DeleteRange, txn: Txn) -> int:
         """Return how many rows of a key range must be loaded to evaluate a read or delete of it."""
         if (
             isinstance(operation, DeleteRange)
@@ -282,7 +282,7 @@ class Batch:
 
 
 def with_revision_raised(head: LogHead, revision: int) -> LogHead:
-    """Return `head` with its revision raised to `revision`, and all earlier ones compacted."""
+    """Return the newest commit log row, raised to `revision` with earlier revisions compacted."""
     return head._replace(
         position=head.position._replace(revision=revision), compacted_revision=revision
     )

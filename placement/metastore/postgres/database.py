@@ -13,7 +13,7 @@ from placement.metastore.postgres.safety import ServerSettings
 from placement.metastore.transactions import EVERYTHING_AFTER
 
 KEY_SIZE_BYTES_MAX = 2600
-"""The longest key that fits into an index entry. The longest key of a record has about 2,100."""
+"""The longest key that fits into a PostgreSQL index. Metadata keys have up to about 2,100 bytes."""
 _AFTER_ALL_KEYS = b"\xff" * (KEY_SIZE_BYTES_MAX + 1)
 
 
@@ -80,7 +80,7 @@ class Commit(NamedTuple):
 
     head: LogHead
     is_head_confirmed: bool
-    """Whether the writer knows that a standby has `head`."""
+    """Whether the writer knows that a standby has replicated the previous commit, `head`."""
     position: LogPosition
     compacted_revision: int
     changes: bytes | None

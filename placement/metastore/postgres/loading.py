@@ -87,7 +87,7 @@ class DatabaseLoader:
             )
 
     async def finish(self, progress: bytes, lease_seconds: int) -> None:
-        """Create the leases that the keys are attached to."""
+        """Finish the copy by creating the leases that the copied keys are attached to."""
         async with self._database.connection() as connection:
             await connection.execute("BEGIN")
             await self._execute_and_save_progress(connection, _UPDATE_PROGRESS_SQL, progress)

@@ -37,7 +37,7 @@ class WatchedDatabase(Protocol):
     async def read_client_hosts(self) -> list[str]: ...
 
 
-def mark_as_elected(token: int) -> int:
+def add_elected_flag(token: int) -> int:
     return _ELECTED_MARK << _RANDOM_BITS | token % (1 << _RANDOM_BITS)
 
 
@@ -54,8 +54,8 @@ async def require_no_other_writer(
 ) -> None:
     """Return once no other cluster can be writing. Raises DatabaseInUse and MetastoreUnavailable.
 
-    If the caller's etcd already uses the database, unmarked rows may come from a predecessor that
-    is cut off from etcd. It resigns only when its successor commits, so they are not waited for.
+    If the caller's etcd already uses the database, commits may come from an earlier writer that is
+    cut off from etcd. It resigns only when its successor commits, so they are not waited for.
     """
     quiet_seconds = (
         SUCCESSOR_QUIET_SECONDS if etcd_already_uses_database else NEW_ETCD_QUIET_SECONDS

@@ -116,8 +116,8 @@ class PostgresDatabase:
         return decode_snapshot(await _read_row(self._pool, query, with_settings=False))
 
     async def read_for_batch(self, query: Query) -> tuple[Snapshot, ServerSettings]:
-        """Read what a batch needs. One server process waits for one block at a time, so the keys
-        are spread over several connections while lookups are slow."""
+        """Read a transaction batch's keys. One server process waits for one block at a time, so the
+        keys are spread over several connections while lookups are slow."""
         keys, count = query.keys, 1
         if self._seconds_per_key > _COLD_SECONDS_PER_KEY:
             count = max(1, min(_WRITER_CONNECTIONS, len(keys) // _KEYS_PER_CONNECTION_MIN))

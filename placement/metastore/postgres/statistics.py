@@ -30,7 +30,7 @@ READ_STATISTICS = """
 
 
 class DatabaseStatistics(msgspec.Struct, frozen=True, kw_only=True):
-    """The size of the records, and the state of their primary server."""
+    """The size of the metadata in PostgreSQL, and the state of the primary server."""
 
     size_bytes: int = 0
     """The size of Ostraka's tables and their indexes."""

@@ -10,8 +10,8 @@ from placement.metastore.postgres.database import Database, range_bounds
 from placement.metastore.recent_revisions import RecentRevisions, WatchDispatcher, event_of
 
 
-class LogWatches:
-    """Serves watches for an uninterrupted series of a writer's commits, from after `revision`."""
+class CommitLogWatches:
+    """Serves watches of the changes after `revision`, until the metadata writer is interrupted."""
 
     def __init__(self, database: Database, revision: int, compacted_revision: int) -> None:
         self.recent = RecentRevisions(revision)
@@ -53,7 +53,7 @@ class LogWatches:
     async def _read_log(
         self, key: bytes, range_end: bytes | None, position: int, *, previous: bool
     ) -> WatchBatch:
-        """Return the next confirmed changes from revision `position` on."""
+        """Read the next replicated changes from the commit log, from revision `position` on."""
         page = await self._database.read_log(position)
         if self._error is not None:
             raise self._error

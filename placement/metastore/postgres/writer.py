@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from placement.errors import MetastoreFull, MetastoreUnavailable, OutcomeUnknown, PlacementError
-from placement.metastore.ancestry import lineage_contains
+from placement.metastore.ancestry import history_has_commit
 from placement.metastore.coalesce import WAITING_MAX
 from placement.metastore.interface import (
     KeyValue,
@@ -43,10 +43,10 @@ from placement.metastore.postgres.batch import (
     with_revision_raised,
 )
 from placement.metastore.postgres.database import Database, LogPosition, Query, Snapshot
-from placement.metastore.postgres.ownership import is_by_elected_writer, mark_as_elected
+from placement.metastore.postgres.ownership import add_elected_flag, is_by_elected_writer
 from placement.metastore.postgres.reader import TRUSTED_AGE_SECONDS, DatabaseReader
 from placement.metastore.postgres.safety import require_safe_settings
-from placement.metastore.postgres.watches import LogWatches
+from placement.metastore.postgres.watches import CommitLogWatches
 from placement.metastore.postgres.witness import Witness
 from placement.metastore.recent_revisions import RecentRevisions
 from placement.metastore.transactions import check_txn
@@ -127,7 +127,7 @@ class MetadataWriter:
         )
         self._reader = DatabaseReader(database)
         self._leases = Leases(clock, randomness)
-        self._watches: LogWatches | None = None
+        self._watches: CommitLogWatches | None = None
         """The active watches, or None until this writer has loaded the database's current state."""
         self._confirmed: LogPosition | None = None
         self._noted: LogPosition | None = None
@@ -153,7 +153,7 @@ class MetadataWriter:
         return copy(self._status)
 
     def has_foreign_commits(self) -> bool:
-        """Return whether a writer that another etcd elected has committed in the last minute."""
+        """Return whether another cluster has committed to this database in the last minute."""
         since = self._clock.monotonic() - _OTHER_CLUSTER_WINDOW_SECONDS
         return (
             sum(seen_at > since for seen_at, _ in self._foreign_rows) == _OTHER_CLUSTER_COMMITS_MIN
@@ -162,7 +162,7 @@ class MetadataWriter:
     async def close(self) -> None:
         """Finish the commit in progress. Requests that are still queued fail without effect.
 
-        The last position is noted, because a backup may be restored before the next writer starts.
+        The log position is saved, because a backup may be restored before the next writer starts.
         """
         self._is_closed = True
         async with self._committing:
@@ -250,7 +250,7 @@ class MetadataWriter:
         while not self._is_closed:
             try:
                 if self._watches is None:
-                    await self._take_over_log()
+                    await self._take_over_as_writer()
                 elif await self._run_batch(self._watches):
                     await self._wait_for_requests()
             except MetastoreUnavailable as error:
@@ -268,7 +268,7 @@ class MetadataWriter:
             self._has_requests.clear()
             await wait_at_most(HEARTBEAT_SECONDS, self._has_requests.wait())
 
-    async def _run_batch(self, watches: LogWatches) -> bool:
+    async def _run_batch(self, watches: CommitLogWatches) -> bool:
         """Commit the first queued requests. Return False, with the queue unchanged, if another
         writer has committed or the database has failed over.
         """
@@ -333,7 +333,7 @@ class MetadataWriter:
                 self._queue.append(_QueuedRequest(RevokeLease(lease, only_if_expired=True), None))
 
     def _send_outcomes(self, outcomes: dict[int, Any], planned: int) -> None:
-        """Answer the queued requests at these indexes, and keep the batch's others in front."""
+        """Respond to a batch's finished requests. Its other requests stay first in the queue."""
         taken = [self._queue.popleft() for _ in range(planned)]
         for index, outcome in outcomes.items():
             _settle(taken[index].promise, outcome)
@@ -347,11 +347,11 @@ class MetadataWriter:
         require_safe_settings(settings, allow_single_server=self._allow_single_server)
         return snapshot
 
-    async def _commit(self, batch: Batch, watches: LogWatches) -> bool:
+    async def _commit(self, batch: Batch, watches: CommitLogWatches) -> bool:
         """Commit a batch. Return False, with nothing applied, if another writer came first."""
         token = int.from_bytes(self._randomness.token(8)) >> 1
         commit = batch.to_commit(
-            mark_as_elected(token) if self._is_elected() else token, self._confirmed
+            add_elected_flag(token) if self._is_elected() else token, self._confirmed
         )
         self._attempted = commit.position
         began = self._clock.monotonic()
@@ -374,8 +374,8 @@ class MetadataWriter:
 
     # Starting, and recovering from failures
 
-    async def _take_over_log(self) -> None:
-        """Load the database's state, and make a first commit after the newest one of any writer."""
+    async def _take_over_as_writer(self) -> None:
+        """Become the database's writer: load its state and commit after its newest commit."""
         known = self._confirmed or await self._witness.read()
         head = (await self._read(Query())).head
         if head.timeline not in (head.written_on_timeline, self._awaited_timeline):
@@ -383,7 +383,7 @@ class MetadataWriter:
             await self._clock.sleep(NEW_PRIMARY_WAIT_SECONDS)
             self._awaited_timeline = head.timeline
             return
-        self._record_if_other_clusters_commit(head.position)
+        self._detect_foreign_commit(head.position)
         self._leases.replace(await self._database.read_leases())
         first = Txn()
         has_lost_commits = await self._has_lost_commits(known, head.position)
@@ -391,7 +391,7 @@ class MetadataWriter:
             first = await self._hold_deletion(self._read_keys_without_confirmation)
             revision = max(known.revision, head.position.revision) + _REVISIONS_SKIPPED_AFTER_LOSS
             head = with_revision_raised(head, revision)
-        watches = LogWatches(self._database, head.position.revision, head.compacted_revision)
+        watches = CommitLogWatches(self._database, head.position.revision, head.compacted_revision)
         plan = BatchPlan(watches.recent, head.position.revision)
         scans = plan.add(first)
         snapshot = (await self._read(plan.query))._replace(head=head)
@@ -409,7 +409,7 @@ class MetadataWriter:
                 "nothing is deleted until you run `ostraka admin rebuild confirm`"
             )
 
-    def _record_if_other_clusters_commit(self, row: LogPosition) -> None:
+    def _detect_foreign_commit(self, row: LogPosition) -> None:
         is_new = self._confirmed is not None and row.number > self._confirmed.number
         is_known = row in (self._attempted, *(seen for _, seen in self._foreign_rows))
         if is_new and not is_known and is_by_elected_writer(row) and self._is_elected():
@@ -422,7 +422,9 @@ class MetadataWriter:
         token = await self._database.read_token(known.number)
         run_ends = {token: min(known.number, newest.number)}
         pruned_until = newest.number if token is None else None
-        return not lineage_contains(run_ends, known.token, known.number, trusted_until=pruned_until)
+        return not history_has_commit(
+            run_ends, known.token, known.number, trusted_until=pruned_until
+        )
 
     async def _read_keys_without_confirmation(
         self, keys: Sequence[bytes]

@@ -58,7 +58,7 @@ class CommitBatch(msgspec.Struct):
     started_at: float = 0.0
 
     def required_shards(self) -> list[AttachedShards]:
-        """Return the attached shards that the batch's changes refer to."""
+        """Return the shards that must be stored before the batch's changes may take effect."""
         return [
             txn.attached_shards
             for txn, _, changed in self.applied

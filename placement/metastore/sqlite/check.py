@@ -145,7 +145,7 @@ class RowVerifier:
     def _check_next(self, check: IncrementalRowScan, connection: sqlite3.Connection) -> bool | None:
         """Verify the next rows, and return whether more may follow.
 
-        Returns None if the file contains a commit that the owner has not processed yet.
+        Returns None if the file contains a commit that the writer has not processed yet.
         """
         connection.execute("BEGIN")
         try:

@@ -16,7 +16,7 @@ from placement.metastore.sqlite.file import DiskThread, connect
 CHECKPOINT_ROWS = 4_000
 """The number of rows written between checkpoints: about 16 MiB of WAL, at one page per row."""
 CHECKPOINT_ROWS_WHEN_FULL = 128
-"""The rows between checkpoints on a full disk, where the WAL must fit into the reserve."""
+"""The rows written between checkpoints on a full disk, where the WAL must fit in reserved space."""
 WAL_PAGES_MAX = 16_384
 """Above this WAL size (64 MiB), a checkpoint waits for readers so that it can reset the WAL."""
 

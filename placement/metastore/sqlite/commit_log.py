@@ -29,7 +29,7 @@ class LogDamaged(ValueError):
 
 
 class TermId(NamedTuple):
-    """Identifies a term of the metadata log. Later terms compare greater.
+    """Identifies a term: one numbered section of the metadata log. Later terms compare greater.
 
     `incarnation` increases when the metadata is rebuilt or restored, and the term at every start.
     """
@@ -194,13 +194,13 @@ class LogRecordsSinceRevision(NamedTuple):
     newest: TermId
 
 
-def follow_log(
+def select_log_records(
     log_records: Iterable[LogRecord],
     revision: int,
     place: TermId,
     is_whole: Callable[[LogRecord], bool] = lambda record: True,
 ) -> LogRecordsSinceRevision:
-    """Select the committed log records after `revision`, ignoring terms older than `place`.
+    """Select the committed log records after `revision`, from the log section `place` onward.
 
     `is_whole` checks that the shards of the last record exist. If they do not, that record was
     never acknowledged and is dropped.
@@ -244,8 +244,7 @@ def follow_log(
 
 
 def _find_abandoned_terms(records: Collection[LogRecord]) -> set[int]:
-    """Return the log terms that never took effect, because a later one continues from before
-    them."""
+    """Return the log sections (terms) that are void because a later one starts before them."""
     follows = {r.term: r.follows for r in records if 0 < r.follows < r.term}
     terms = {r.term for r in records}
     void: set[int] = set()
@@ -258,7 +257,7 @@ def _find_abandoned_terms(records: Collection[LogRecord]) -> set[int]:
 def records_to_resend(records: Sequence[LogRecord]) -> list[LogRecord]:
     """Return the log records that may be on too few drives.
 
-    These are the last record of each term, whose write a crash may have interrupted, and the
+    These are the last record of each log section, whose write a crash may have interrupted, and the
     records written while drives were offline.
     """
     last = {record.term: record for record in records}
@@ -268,5 +267,5 @@ def records_to_resend(records: Sequence[LogRecord]) -> list[LogRecord]:
 def has_changes_discarded_by_log(
     log_records: Iterable[LogRecord], revision: int, place: TermId
 ) -> bool:
-    """Return whether a log term after `place` discarded changes that `revision` includes."""
+    """Return whether a log section after `place` discarded changes that `revision` includes."""
     return any(r.place > place and r.before < revision for r in log_records)

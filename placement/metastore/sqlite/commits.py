@@ -61,7 +61,7 @@ from placement.metastore.sqlite.commit_log import (
     TermId,
 )
 from placement.metastore.sqlite.damage import mark_damaged_if_corrupt
-from placement.metastore.sqlite.database import OwnedDatabase
+from placement.metastore.sqlite.database import LockedMetadataFile
 from placement.metastore.sqlite.file import capture_error, commit, fail_promise
 from placement.metastore.sqlite.log_writer import (
     TOO_FEW_DRIVES,
@@ -99,7 +99,7 @@ _IDLE = CommitStage.IDLE  # enum member lookups are slow
 class GroupCommit:
     """Commits queued transactions to the metadata file in batches, on one event loop."""
 
-    def __init__(self, database: OwnedDatabase, leases: Leases) -> None:
+    def __init__(self, database: LockedMetadataFile, leases: Leases) -> None:
         self._loop = asyncio.get_running_loop()
         self._database = database
         self._state = TentativeBatchState(database, leases)
@@ -305,7 +305,7 @@ class GroupCommit:
         """Invalidate a failed batch's log record if it was sent to the drives, then call `then`."""
         if batch.has_record and self._log_writer.log is not None:
             self._stage = CommitStage.VOIDING
-            self._log_writer.void_last_record(self.revision, then)
+            self._log_writer.cancel_last_record(self.revision, then)
         else:
             then()
 

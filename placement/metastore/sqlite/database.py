@@ -28,8 +28,8 @@ from placement.metastore.sqlite.upgrade import create_or_upgrade_tables
 from placement.runtime.clock import Clock
 
 
-class OwnedDatabase:
-    """The locked metadata file, with its connections, its disk thread and its space reserve."""
+class LockedMetadataFile:
+    """The metadata file, locked for writing, with its connections, thread and reserved space."""
 
     def __init__(
         self, path: str, cluster_id: bytes, clock: Clock, report_progress: Callable[[str], None]

@@ -105,8 +105,7 @@ class MetadataDraft:
         return SqliteReader(self._connection).get(key)
 
     def store_log_term_and_backlog(self, place: TermId, records: Sequence[LogRecord]) -> None:
-        """Store the log term `place` in the new file, and those `records` that too few drives
-        hold."""
+        """Store the current log section's id, and the log `records` that too few drives hold."""
         log_state = LogState(self._connection)
         log_state.set_term(place)
         log_state.write_term()

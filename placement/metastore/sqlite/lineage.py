@@ -1,4 +1,4 @@
-"""Decides which copies of a single-machine store's metadata belong to the same branch. No I/O.
+"""Decides which copies of a single-machine store's metadata share the same history. No I/O.
 
 The store directory (DIR) and each drive hold a copy. Any of them may have been restored from a
 snapshot, or come from a clone of the store that was started separately. Each start of the storage
@@ -15,7 +15,7 @@ from typing import NamedTuple
 import msgspec
 import xxhash
 
-from placement.metastore.ancestry import lineage_contains
+from placement.metastore.ancestry import history_has_commit
 from placement.metastore.sqlite.commit_log import TermId
 
 REMEMBERED_STARTS_MAX = 128
@@ -24,14 +24,14 @@ _VERSION = b"\x01"
 _CHECKSUM_SIZE_BYTES = 8
 
 
-class LineagePosition(NamedTuple):
-    """A position in the lineage of the metadata. Later positions compare greater."""
+class HistoryPosition(NamedTuple):
+    """A point in the metadata's history: its generation and revision. Later points are greater."""
 
     incarnation: int
     revision: int
 
 
-INITIAL_POSITION = LineagePosition(0, 0)
+INITIAL_POSITION = HistoryPosition(0, 0)
 
 
 class StorageProcessRun(msgspec.Struct, array_like=True, frozen=True):
@@ -44,7 +44,7 @@ class StorageProcessRun(msgspec.Struct, array_like=True, frozen=True):
 
     id: bytes
     number: int
-    start: LineagePosition
+    start: HistoryPosition
     merged: tuple[bytes, ...] = ()
 
 
@@ -70,7 +70,7 @@ def decode_lineage(stored: bytes, cluster_id: bytes) -> Lineage:
     return _decoder.decode(data[1:])
 
 
-class TermSpan(NamedTuple):
+class LogTermRevisions(NamedTuple):
     """The newest section of a drive's metadata log, with its first and last committed revision."""
 
     place: TermId
@@ -90,18 +90,18 @@ class MetadataCopy:
 
     slot: int | None
     runs: Lineage
-    committed: LineagePosition
-    logged: LineagePosition
-    term: TermSpan | None = None
-    witnessed: Mapping[int, LineagePosition] = field(default_factory=dict, compare=False)
+    committed: HistoryPosition
+    logged: HistoryPosition
+    term: LogTermRevisions | None = None
+    witnessed: Mapping[int, HistoryPosition] = field(default_factory=dict, compare=False)
 
     @property
     def is_drive(self) -> bool:
         return self.slot is not None
 
     @property
-    def age(self) -> tuple[int, LineagePosition, LineagePosition]:
-        """A key that sorts the copies of one branch from oldest to newest."""
+    def age(self) -> tuple[int, HistoryPosition, HistoryPosition]:
+        """A key that sorts metadata copies with a common history from oldest to newest."""
         return self.runs[-1].number if self.runs else 0, self.logged, self.committed
 
 
@@ -112,14 +112,14 @@ class LogRedundancy(NamedTuple):
     tolerance: int
 
 
-class LineageAgreement(msgspec.Struct, frozen=True):
+class MetadataCopyChoice(msgspec.Struct, frozen=True):
     """The decision on which metadata copies to use: `accepted` ones, and never `rejected` ones."""
 
     accepted: tuple[MetadataCopy, ...]
     rejected: tuple[MetadataCopy, ...] = ()
 
-    def next_lineage(self, run_id: bytes, start: LineagePosition, *, merges: bool) -> Lineage:
-        """Return the store's starts plus a new one. With `merges`, it adopts rejected drives."""
+    def next_lineage(self, run_id: bytes, start: HistoryPosition, *, merges: bool) -> Lineage:
+        """Append a start to the store's start history. `merges` also accepts diverged drives."""
         parent = max(self.accepted, key=lambda copy: copy.age).runs if self.accepted else ()
         others = [copy.runs[-1] for copy in self.rejected if merges and copy.runs]
         number = 1 + max((run.number for run in (*parent[-1:], *others)), default=0)
@@ -127,11 +127,11 @@ class LineageAgreement(msgspec.Struct, frozen=True):
         return (*parent, StorageProcessRun(run_id, number, start, merged))[-REMEMBERED_STARTS_MAX:]
 
 
-class DisputeReason(Enum):
+class ConflictReason(Enum):
     """The reason why the copies of the metadata disagree."""
 
     FORKED = "forked"
-    """The copies come from different branches, and no branch has a quorum."""
+    """The metadata copies have diverged, and no group of matching copies has a quorum."""
     ROLLED_BACK = "rolled back"
     """More drives than the scheme tolerates were rolled back to an older state."""
 
@@ -145,27 +145,25 @@ class RecoveryOption(NamedTuple):
 
     keep: MetadataCopy
     holders: tuple[MetadataCopy, ...]
-    agreement: LineageAgreement
+    agreement: MetadataCopyChoice
 
 
-class LineageDispute(msgspec.Struct, frozen=True):
+class MetadataConflict(msgspec.Struct, frozen=True):
     """A disagreement between metadata copies that an operator must resolve by choosing an option.
     `rolled_back` lists the drives that have lost data."""
 
-    reason: DisputeReason
+    reason: ConflictReason
     options: tuple[RecoveryOption, ...]
     rolled_back: tuple[MetadataCopy, ...] = ()
 
-    def option_of(self, copy: MetadataCopy) -> RecoveryOption | None:
-        """Return the option that an operator selects by naming `copy`, or None if it is
-        ambiguous.
-        """
+    def option_keeping(self, copy: MetadataCopy) -> RecoveryOption | None:
+        """Return the recovery option that keeps this metadata copy, or None if ambiguous."""
         named = [option for option in self.options if option.keep == copy]
         held = named or [option for option in self.options if copy in option.holders]
         return held[0] if len(held) == 1 else None
 
 
-def have_forked(one: MetadataCopy, other: MetadataCopy) -> bool:
+def have_diverged(one: MetadataCopy, other: MetadataCopy) -> bool:
     """Return whether two metadata copies have diverged: each has commits that the other lacks."""
     if not (one.runs and other.runs):
         return _log_term_discards_commits(one, other) or _log_term_discards_commits(other, one)
@@ -179,7 +177,7 @@ def _is_ancestor_of(earlier: MetadataCopy, later: MetadataCopy) -> bool:
     run_ends = {run.id: following.start for run, following in pairwise(later.runs)}
     oldest = later.runs[0]  # the runs before this one are forgotten
     trusted_until = oldest.start if last.number < oldest.number else None
-    return lineage_contains(run_ends, last.id, earlier.committed, trusted_until=trusted_until)
+    return history_has_commit(run_ends, last.id, earlier.committed, trusted_until=trusted_until)
 
 
 def _log_term_discards_commits(later: MetadataCopy, earlier: MetadataCopy) -> bool:
@@ -195,15 +193,15 @@ def _log_term_discards_commits(later: MetadataCopy, earlier: MetadataCopy) -> bo
 
 def reconcile_copies(
     copies: Sequence[MetadataCopy], redundancy: LogRedundancy
-) -> LineageAgreement | LineageDispute:
+) -> MetadataCopyChoice | MetadataConflict:
     """Decide which metadata copies the store continues from, or which choices an operator has.
 
-    A branch wins if it has more copies than any other, the store directory does not contradict it,
+    A history wins if it has more copies than any other, the store directory does not contradict it,
     and no more drives are missing, rejected or rolled back than the scheme tolerates.
     """
     branches = _group_by_branch(copies)
     if not branches:
-        return LineageAgreement(())
+        return MetadataCopyChoice(())
     best, *others = branches
     if others:
         has_directory = all(copy.is_drive or copy in best for copy in copies)
@@ -212,15 +210,15 @@ def reconcile_copies(
                 RecoveryOption(
                     _pick_representative_copy(branch, branches),
                     branch,
-                    _build_agreement(copies, branch),
+                    _build_copy_choice(copies, branch),
                 )
                 for branch in branches
             ]
-            return LineageDispute(DisputeReason.FORKED, tuple(options))
+            return MetadataConflict(ConflictReason.FORKED, tuple(options))
     rolled_back = _rolled_back_drives(best, redundancy)
     current = tuple(copy for copy in best if copy not in rolled_back)
     if not rolled_back or _has_quorum(current, redundancy):
-        return _build_agreement(copies, best)
+        return _build_copy_choice(copies, best)
     # One drive that is ahead of DIR and all other drives does not overrule them.
     for outlier in (copy for copy in current if copy.is_drive):
         remaining = tuple(copy for copy in best if copy is not outlier)
@@ -229,10 +227,10 @@ def reconcile_copies(
             and _has_quorum(remaining, redundancy)
             and not _rolled_back_drives(remaining, redundancy)
         ):
-            return _build_agreement(copies, remaining)
+            return _build_copy_choice(copies, remaining)
     options = [
         RecoveryOption(
-            _pick_representative_copy(best, branches), current, _build_agreement(copies, best)
+            _pick_representative_copy(best, branches), current, _build_copy_choice(copies, best)
         )
     ]
     # Go back no further than to the newest state that the drives hold completely.
@@ -242,14 +240,14 @@ def reconcile_copies(
         if not lacking or _has_quorum([copy for copy in older if copy not in lacking], redundancy):
             break
     if len(best) / 2 <= len(older) < len(best):
-        options.insert(0, RecoveryOption(restored, older, _build_agreement(copies, older)))
-    return LineageDispute(DisputeReason.ROLLED_BACK, tuple(options), rolled_back)
+        options.insert(0, RecoveryOption(restored, older, _build_copy_choice(copies, older)))
+    return MetadataConflict(ConflictReason.ROLLED_BACK, tuple(options), rolled_back)
 
 
-def _build_agreement(
+def _build_copy_choice(
     copies: Sequence[MetadataCopy], accepted: tuple[MetadataCopy, ...]
-) -> LineageAgreement:
-    return LineageAgreement(accepted, tuple(copy for copy in copies if copy not in accepted))
+) -> MetadataCopyChoice:
+    return MetadataCopyChoice(accepted, tuple(copy for copy in copies if copy not in accepted))
 
 
 def _group_by_branch(copies: Sequence[MetadataCopy]) -> list[tuple[MetadataCopy, ...]]:
@@ -274,7 +272,7 @@ def _group_by_branch(copies: Sequence[MetadataCopy]) -> list[tuple[MetadataCopy,
 def _are_incompatible(copy: MetadataCopy, member: MetadataCopy, head: MetadataCopy) -> bool:
     """Return whether two metadata copies have diverged, unless the newest, `head`, merged them."""
     is_settled = member is not head and all(one.runs for one in (copy, member, head))
-    return not is_settled and have_forked(copy, member)
+    return not is_settled and have_diverged(copy, member)
 
 
 def _has_quorum(copies: Sequence[MetadataCopy], redundancy: LogRedundancy) -> bool:
@@ -311,8 +309,8 @@ def _shows_drive_lost_records(witness: MetadataCopy, drive: MetadataCopy) -> boo
 def _pick_representative_copy(
     branch: tuple[MetadataCopy, ...], branches: Sequence[tuple[MetadataCopy, ...]]
 ) -> MetadataCopy:
-    """Return the copy that stands for a branch's newest state: the store directory if it holds
-    that state, otherwise a drive."""
+    """Return the newest copy in a group of matching metadata copies (`branch`): the store directory
+    if it is up to date, otherwise a drive."""
     for copy in branch:
         is_newest = all(copy.committed >= other.committed for other in branch)
         if not copy.is_drive and is_newest and sum(copy in one for one in branches) == 1:

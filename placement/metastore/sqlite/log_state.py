@@ -1,5 +1,5 @@
-"""The state of the log on the drives, as stored in the metadata file: the current term and the
-backlog.
+"""What the metadata file stores about the log on the drives: its current section (term) and the
+backlog of unsent records.
 
 The backlog holds the records that too few drives accepted, or that were made before the drives were
 open. Such a record is stored in the same flushed SQLite transaction as its changes, and is sent to
@@ -64,8 +64,8 @@ _COUNT_OBSOLETE_BACKLOG, _DELETE_OBSOLETE_BACKLOG = (
 
 
 class LogPosition(NamedTuple):
-    """The revision and log term (`place`) of a closed metadata file. The term is None without a
-    log.
+    """The revision of a closed metadata file, and its log section (`place`), which is None without
+    a log.
     """
 
     revision: int
@@ -73,7 +73,7 @@ class LogPosition(NamedTuple):
 
 
 def read_log_position(path: str) -> LogPosition | None:
-    """Return the revision and log term of the metadata file at `path`, or None if it is empty.
+    """Return the revision and log section of the metadata file at `path`, or None if it is empty.
 
     If the store has no log on its drives, the file is left untouched, because its WAL may need
     repair first. Raises sqlite3.Error.
@@ -177,7 +177,7 @@ def apply_record(
 
 
 class LogState:
-    """Tracks a metadata file's log term and its backlog of records not yet on the drives.
+    """Tracks the metadata log's current section (term) and the records that the drives lack.
 
     `has_log` is true if the store has a log on its drives. Methods that access the file raise
     sqlite3.Error.
@@ -227,11 +227,11 @@ class LogState:
         self.set_term(max(place, self.place._replace(term=self.place.term + 1)))
 
     def set_term(self, place: TermId) -> None:
-        """Set the current log term. It is written to the file with the next transaction."""
+        """Set the log's current section (term). The next transaction writes it to the file."""
         self.place, self._is_term_unwritten = place, True
 
     def start_next_term(self) -> None:
-        """Start the next log term, so that recovery ignores this term's uncommitted record."""
+        """Start a new log section, so that recovery ignores the last, uncommitted record."""
         self._follows = self._last
         self.set_term(self.place._replace(term=self.place.term + 1))
 
@@ -260,7 +260,7 @@ class LogState:
         )
 
     def write_term(self) -> None:
-        """Write the current log term within the open transaction, if it has changed."""
+        """Write the id of the log's current section in the open transaction, if it changed."""
         if self._is_term_unwritten:
             self._connection.execute(
                 "INSERT OR REPLACE INTO log_place VALUES (0, ?, ?, ?)",
@@ -268,15 +268,15 @@ class LogState:
             )
 
     def on_commit(self, *, has_record: bool) -> None:
-        """Update the log term and the unlogged lease changes after a transaction has committed."""
+        """Update the saved log section id and the unlogged lease changes after a commit."""
         if has_record:
-            self.confirm_term()
+            self.mark_term_durable()
             self._leases_before = []
         else:
             self._leases_before += self.leases
         self.leases = []
 
-    def confirm_term(self) -> None:
+    def mark_term_durable(self) -> None:
         """Note that the file and the drives both know the log's current term (its newest section)."""
         self._last = self.place.term
         self._is_term_unwritten = False
@@ -305,12 +305,12 @@ class LogState:
                 yield decode_record(data)
 
     def records_to_send(self, revision: int, copies: int = 0) -> Iterator[LogRecord]:
-        """Yield the log records that the drives lack, and then the current term's first record.
+        """Yield the log records that the drives lack, then the current section's start record.
 
         Each is set to require `copies` copies. 0 means that too few drives are online, and sets
         `is_short`.
         """
-        for record in chain(self.read_backlog(), [self.make_term_record(revision, copies)]):
+        for record in chain(self.read_backlog(), [self.term_start_record(revision, copies)]):
             yield msgspec.structs.replace(record, copies=max(copies, 1), is_short=not copies)
 
     def count_backlog_up_to(self, revision: int) -> int:
@@ -322,7 +322,7 @@ class LogState:
         self._connection.execute(_DELETE_OBSOLETE_BACKLOG, (revision,))
 
     def add_initial_record(self, revision: int) -> None:
-        """Add a record of all keys to the backlog, if this is the store's first term and there are
+        """Queue a log record of all keys for the drives, if the store's log is new and there are
         few keys.
 
         The log of a new store can then rebuild the metadata without a snapshot. Call this within a
@@ -336,8 +336,8 @@ class LogState:
         if len(key_values) <= INITIAL_RECORD_KEYS_MAX:
             self.add_to_backlog(LogRecord(*self.place, 0, revision, 1, key_values))
 
-    def make_term_record(self, revision: int, copies: int) -> LogRecord:
-        """Build the record that starts the current log term. It changes no keys."""
+    def term_start_record(self, revision: int, copies: int) -> LogRecord:
+        """Build the record that starts the log's current section (term). It changes no keys."""
         return LogRecord(*self.place, revision, revision, copies, follows=self._follows)
 
     def clear_backlog(self) -> None:

@@ -17,7 +17,7 @@ from placement.errors import MetastoreUnavailable
 from placement.metastore.sqlite.checkpoints import checkpoint
 from placement.metastore.sqlite.commit_log import CommitLog, LogRecord, TermId, append_all
 from placement.metastore.sqlite.damage import mark_damaged_if_corrupt
-from placement.metastore.sqlite.database import OwnedDatabase
+from placement.metastore.sqlite.database import LockedMetadataFile
 from placement.runtime.sqlite_errors import is_out_of_space
 
 _logger = logging.getLogger("ostraka.metadata")
@@ -36,7 +36,7 @@ class CommitDurabilityMode(Enum):
     DETACHED = auto()
     """The drives are not open, or the store has no log. SQLite flushes each commit."""
     BEHIND = auto()
-    """The drives lack some records. SQLite flushes each commit and keeps the backlog."""
+    """The drives lack some log records. SQLite stores those and flushes each commit."""
     CURRENT = auto()
     """The drives have every record, so SQLite commits without flushing."""
 
@@ -44,7 +44,7 @@ class CommitDurabilityMode(Enum):
 class DriveLogWriter:
     """Tracks whether the log on the drives is up to date, and brings it up to date."""
 
-    def __init__(self, database: OwnedDatabase, on_fatal: Callable[[str], None]) -> None:
+    def __init__(self, database: LockedMetadataFile, on_fatal: Callable[[str], None]) -> None:
         """Create a writer that calls `on_fatal` with a reason if an error makes the store
         unusable.
         """
@@ -69,7 +69,7 @@ class DriveLogWriter:
         return 1 if log is None else max(1, min(log.copies, log.drives))
 
     def attach(self, log: CommitLog, term: TermId, revision: int) -> None:
-        """Start using `log`, in a new `term` at `revision`. Raises MetastoreUnavailable."""
+        """Start a new section (`term`) of `log` at `revision`. Raises MetastoreUnavailable."""
         connection = self._database.connection
         try:
             self._state.begin()
@@ -97,7 +97,7 @@ class DriveLogWriter:
     def send_backlog(
         self, revision: int, done: Callable[[bool], None], *, is_short: bool = False
     ) -> None:
-        """Send the drives the log records that they lack, followed by the term's first record.
+        """Send the drives their missing log records, then the current section's start record.
 
         `done` is called with whether enough drives stored them. `is_short` means that too few
         drives are online, and is set on the records.
@@ -131,14 +131,13 @@ class DriveLogWriter:
             database.disk_space.mark_full(error)
             self.back_off()  # the backlog is sent again later
             return
-        self._state.confirm_term()
+        self._state.mark_term_durable()
         self.mode = CommitDurabilityMode.CURRENT
 
-    def void_last_record(self, revision: int, then: Callable[[], None]) -> None:
-        """Start a new log term, so that recovery ignores the record after `revision`. Call
-        `then`."""
+    def cancel_last_record(self, revision: int, then: Callable[[], None]) -> None:
+        """Make recovery ignore the log record after `revision`, and call `then` afterward."""
         assert self.log is not None
         self._state.start_next_term()
-        record = self._state.make_term_record(revision, self.log.copies)
+        record = self._state.term_start_record(revision, self.log.copies)
         # If too few drives accept this, the file records the term with its next transaction.
         self.log.append(record, (), lambda _: then(), everywhere=True)

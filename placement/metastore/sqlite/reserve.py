@@ -19,7 +19,7 @@ _log = logging.getLogger("ostraka.metadata")
 
 RESERVE_SIZE_BYTES = 4 << 20
 LOW_FREE_SPACE_BYTES = 1 << 20
-"""The reserve is released when less than this is free."""
+"""The file that reserves disk space is deleted when fewer bytes than this are free."""
 RECOVERED_FREE_BYTES = 32 << 20
 """With this much free space, the reserve is recreated and all transactions are accepted again."""
 SPACE_CHECK_INTERVAL_SECONDS = 1.0
@@ -29,7 +29,7 @@ PROBE_INTERVAL_SECONDS = 5.0
 
 
 class SpaceReserve:
-    """The reserve file of one database. On file systems that compress zeros, it reserves little."""
+    """Reserves disk space for a database. It reserves little if zeros are compressed."""
 
     def __init__(self, database: str) -> None:
         self._path = database + ".reserve"
@@ -116,7 +116,7 @@ class SpaceMonitor:
         return not self.is_scarce or not self._is_space_still_low() or may_free_space(txn)
 
     def mark_full(self, error: BaseException | None) -> None:
-        """Record that SQLite ran out of space, and release the reserve."""
+        """Record that SQLite ran out of space, and free the reserved disk space."""
         if not self.is_full:
             _log.error("cannot write metadata: %s", error)
         self.is_scarce = self.is_full = True

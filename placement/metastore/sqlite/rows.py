@@ -109,7 +109,7 @@ def row_damaged_error(key: object) -> RowDamaged:
 
 
 def checksum_fields(*data: bytes, numbers: Sequence[int] = ()) -> bytes:
-    """Return the checksum for a row outside `kv`. Raises RowDamaged for a mistyped field."""
+    """Return the checksum of a row outside table `kv`. Raises RowDamaged for a mistyped field."""
     try:
         return digest(b" ".join([*[b"%d" % number for number in numbers], *data]))
     except TypeError as error:

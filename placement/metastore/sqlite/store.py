@@ -30,7 +30,7 @@ from placement.metastore.sqlite.damage import (
     mark_damaged_if_corrupt,
     record_committed_revision,
 )
-from placement.metastore.sqlite.database import OwnedDatabase
+from placement.metastore.sqlite.database import LockedMetadataFile
 from placement.metastore.sqlite.file import SpaceUsage, measure_space
 from placement.metastore.sqlite.tables import delete_lease, put_lease
 from placement.metastore.transactions import check_revision, check_txn, delete_lease_keys
@@ -54,8 +54,8 @@ class SqliteOwner(GroupCommit):
         randomness: Randomness | None = None,
         report_progress: Callable[[str], None] = _logger.info,
     ) -> None:
-        """Open or create the file. See `OwnedDatabase` for the arguments and errors."""
-        database = OwnedDatabase(path, cluster_id, clock, report_progress)
+        """Open or create the file. See `LockedMetadataFile` for the arguments and errors."""
+        database = LockedMetadataFile(path, cluster_id, clock, report_progress)
         self._leases = Leases(clock, randomness or SystemRandomness())
         super().__init__(database, self._leases)
         self._reader = database.reader
@@ -120,7 +120,7 @@ class SqliteOwner(GroupCommit):
     def uses_drive_log(self) -> bool:
         return self._database.log_state.has_log
 
-    def unconfirmed_blobs(self) -> set[bytes]:
+    def possibly_torn_blobs(self) -> set[bytes]:
         """Return the blobs whose shards a crash may have left incomplete. Call before `use_log`."""
         return {blob for record in self._database.log_state.read_backlog() for blob in record.needs}
 

@@ -65,7 +65,7 @@ CREATE TABLE IF NOT EXISTS unlogged(
     before INTEGER PRIMARY KEY, record BLOB NOT NULL, checksum BLOB
 );
 """
-"""The tables that hold the metadata log's current term, and the records that the drives lack."""
+"""The tables for the id of the metadata log's current section, and for its unsent records."""
 
 DELETE_ROW = "DELETE FROM kv WHERE key = ?"
 
@@ -95,7 +95,7 @@ SELECT_GUARDED = (
     " kv.create_revision + kv.mod_revision + kv.version - kv.lease, kv.checksum"
     " FROM kv AS guard LEFT JOIN kv ON kv.key = ? WHERE guard.key = ?"
 )
-"""A query for one key and the revision of a guard key. It returns no row if the guard is absent."""
+"""A query for one key and the revision of a second "guard" key, without which it returns no row."""
 
 SELECT_REVISION = "SELECT mod_revision FROM kv WHERE key = ?"
 SELECT_VALUES = (

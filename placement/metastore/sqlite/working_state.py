@@ -6,7 +6,7 @@ from placement.metastore.leases import Leases
 from placement.metastore.recent_revisions import RecentRevisions, WatchDispatcher
 from placement.metastore.sqlite.batches import AppliedTxn, CommitBatch, QueuedTxn
 from placement.metastore.sqlite.check import RowVerifier
-from placement.metastore.sqlite.database import OwnedDatabase
+from placement.metastore.sqlite.database import LockedMetadataFile
 from placement.metastore.sqlite.tables import SqliteKeySpace, read_leases
 from placement.metastore.transactions import execute_txn, single_keys_read_by_txn
 
@@ -21,7 +21,7 @@ class TentativeBatchState:
     are equal between batches.
     """
 
-    def __init__(self, database: OwnedDatabase, leases: Leases) -> None:
+    def __init__(self, database: LockedMetadataFile, leases: Leases) -> None:
         header = database.initial_header
         leases.replace(database.initial_leases)
         self._database = database

@@ -14,15 +14,15 @@ NO_POSITION: Final[DiskPosition] = (sys.maxsize, 0)
 """The sort position of work outside a segment (shard files, writes), which is served last."""
 
 ROUTINE_TURN_INTERVAL = 8
-"""Every Nth turn goes to routine work such as the scrub, so that a long rebuild cannot stop it."""
+"""Every Nth background step is routine work such as the scrub, so a rebuild cannot starve it."""
 OLDEST_TURN_INTERVAL = 32
-"""Every Nth turn goes to the step that has waited longest, so that no step waits forever."""
+"""Every Nth background step is the one that has waited longest, so that none waits forever."""
 
 _SortKey = tuple[int, int, DiskPosition, int]
 """A queued step's priority, sweep across the disk, disk position and arrival number."""
 
 
-class TurnQueue(Generic[T]):
+class DiskWorkQueue(Generic[T]):
     """Orders items by priority, and within a priority by ascending disk position (an elevator).
 
     An item at or before the last served position waits for the next pass. Items with the same

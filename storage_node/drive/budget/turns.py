@@ -22,20 +22,20 @@ import msgspec
 
 from placement.ids import DriveId
 from placement.recovery_speed import DEFAULT_RECOVERY_SPEED, RecoverySpeed
-from storage_node.drive.budget.turn_queue import NO_POSITION, DiskPosition, TurnQueue
+from storage_node.drive.budget.turn_queue import NO_POSITION, DiskPosition, DiskWorkQueue
 from storage_node.interface import ROUTINE_PRIORITY
 from storage_node.io.blocking_calls import CALLS_MAX
 
 IN_USE_SECONDS = 1.0
 RECENTLY_USED_SECONDS = 10.0
 STEP_SECONDS_MAX = 0.005
-"""A step that consists of many small accesses ends after this time."""
+"""The time limit for one step of background work that consists of many small disk accesses."""
 ACCESS_SECONDS_MAX = 0.025
 """The longest time that one disk access counts against background work's share of a drive. Any more
 was spent waiting behind clients, and counting it would stop recovery on a saturated drive.
 """
 STEP_CPU_SECONDS = 0.001
-"""The approximate CPU time that one short step costs the node, including its RPC."""
+"""The approximate CPU time of one short background disk operation, including its RPC."""
 LOOKUP_PAUSE_SECONDS_MAX = 0.25
 PAUSE_CHECK_INTERVAL_SECONDS = 0.5
 """How often paused background work checks whether clients have left or its speed has changed."""
@@ -53,7 +53,7 @@ class Step:
 
     @property
     def is_over(self) -> bool:
-        """Whether a loop of small accesses should end this turn and wait for another."""
+        """Whether background work has used up this time slice and should queue for another."""
         return _now() - self.began >= STEP_SECONDS_MAX
 
 
@@ -65,7 +65,7 @@ class _Waiter(msgspec.Struct):
 
 
 class NodeBudget:
-    """Grants turns for background work on the drives of one node. Use it on the event loop."""
+    """Schedules and throttles background work on a node's drives. Use it on the event loop."""
 
     def __init__(self, is_cpu_short: Callable[[], bool]) -> None:
         self._is_cpu_short = is_cpu_short
@@ -83,7 +83,7 @@ class NodeBudget:
         self._budget_for_drive(drive).client_seen_at = self._client_seen_at = _now()
 
     def step_bytes(self, drive: DriveId) -> int:
-        """Return the most bytes that one step should read or write on a drive at present."""
+        """Return the current size limit for one background read or write on a drive."""
         return (
             self.speed if self._budget_for_drive(drive).has_recent_clients() else RecoverySpeed.MAX
         ).step_bytes
@@ -98,7 +98,7 @@ class NodeBudget:
         accesses: int = 1,
         flush_bytes: int = 0,
     ) -> AsyncIterator[Step]:
-        """Wait for a turn on a drive, and hold it for one step. Turns must not be nested.
+        """Wait for permission (a turn) to do one background step on a drive. Do not nest turns.
 
         `accesses` is the number of disk accesses that the step needs. A write to the drive's
         segment gives its size as `flush_bytes`. Such writes get their turn together, so that they
@@ -127,7 +127,7 @@ class NodeBudget:
         if (budget := self._drives.pop(drive, None)) is not None:
             budget.release_all()
 
-    def is_pacing_cpu(self) -> bool:
+    def is_cpu_throttled(self) -> bool:
         return (
             self.speed is not RecoverySpeed.MAX
             and _now() - self._client_seen_at < IN_USE_SECONDS
@@ -135,8 +135,8 @@ class NodeBudget:
         )
 
     def reserve_cpu(self) -> float:
-        """Reserve CPU time for one step, and return when the step may start."""
-        if not self.is_pacing_cpu():
+        """Reserve CPU time for one step of background work, and return its earliest start time."""
+        if not self.is_cpu_throttled():
             return -math.inf
         start = max(self._cpu_free_at, _now())
         self._cpu_free_at = start + STEP_CPU_SECONDS / self.speed.share
@@ -154,7 +154,7 @@ class _DriveBudget:
 
     def __init__(self, node: NodeBudget) -> None:
         self._node = node
-        self._queue: TurnQueue[_Waiter] = TurnQueue()
+        self._queue: DiskWorkQueue[_Waiter] = DiskWorkQueue()
         self._flushing: dict[int, _Waiter] = {}
         """The queued writes that can share a flush, by their number in the queue."""
         self._running = 0
@@ -164,13 +164,13 @@ class _DriveBudget:
         self.client_seen_at = -math.inf
 
     def is_in_use(self) -> bool:
-        return _now() - self.client_seen_at < IN_USE_SECONDS or self._node.is_pacing_cpu()
+        return _now() - self.client_seen_at < IN_USE_SECONDS or self._node.is_cpu_throttled()
 
     def has_recent_clients(self) -> bool:
         """Return whether clients were active recently, so that background steps must be short."""
         if self._node.speed is RecoverySpeed.MAX:
             return False
-        return _now() - self.client_seen_at < RECENTLY_USED_SECONDS or self._node.is_pacing_cpu()
+        return _now() - self.client_seen_at < RECENTLY_USED_SECONDS or self._node.is_cpu_throttled()
 
     def enqueue(self, waiter: _Waiter, priority: int, position: DiskPosition) -> None:
         waiter.ticket = self._queue.add(waiter, priority, position)
@@ -179,7 +179,7 @@ class _DriveBudget:
         self._start_steps()
 
     def release(self, waiter: _Waiter) -> None:
-        """End a waiter's turn, or remove it from the queue if it was cancelled while waiting."""
+        """End a background step, or remove it from the queue if it was cancelled while waiting."""
         if waiter.granted.cancel() or waiter.granted.cancelled():
             self._dequeue(waiter)
             return

@@ -17,7 +17,7 @@ from gateway.http.access_log import AccessLog
 from gateway.http.message import HttpRequest
 from gateway.http.settings import HttpSettings
 from gateway.s3.errors import ClientDisconnected
-from gateway.s3.message import OfferedGroup, S3Response
+from gateway.s3.message import DeclinableBuffers, S3Response
 from placement.buffer import Buffer
 from placement.runtime.clock import SystemClock
 from tests.support.http_server import close, serving
@@ -174,12 +174,12 @@ class OfferingStream:
     def __init__(self, data: bytes) -> None:
         self.size_bytes = len(data)
         self.buffer = bytearray(data)
-        self.group = OfferedGroup()
+        self.group = DeclinableBuffers()
 
     async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
         left = self.size_bytes
         while left:
-            self.group = OfferedGroup([memoryview(self.buffer)[-left:]])
+            self.group = DeclinableBuffers([memoryview(self.buffer)[-left:]])
             yield self.group
             left = self.group.declined_bytes
 

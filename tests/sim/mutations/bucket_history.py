@@ -9,7 +9,7 @@ import gateway.metadata.bucket_history.changes
 import ops.keeper.bucket_history.bucket_expiry
 from gateway.metadata.bucket_history import derivation
 from gateway.metadata.bucket_history.past_states import PastReader
-from gateway.metadata.entries import RecordedBucketCondition
+from gateway.metadata.entries import HistoryBucketCondition
 from gateway.metadata.rewind.planner import RestorePlanner
 from ops.keeper.bucket_history import expiry_rules
 from placement.metastore.interface import Compare, Txn
@@ -33,7 +33,7 @@ def recorded_commits_ignore_snapshots(world: World) -> None:
     build = derivation.build_txn_with_history
 
     def without_bucket(compares: tuple[Compare, ...], *others: Any) -> Txn:
-        kept = tuple(each for each in compares if type(each) is not RecordedBucketCondition)
+        kept = tuple(each for each in compares if type(each) is not HistoryBucketCondition)
         return build(kept, *others)
 
     derivation.build_txn_with_history = without_bucket
@@ -41,15 +41,15 @@ def recorded_commits_ignore_snapshots(world: World) -> None:
 
 @mutation("a retained record holds its blobs through a reference", "copies")
 def retained_records_leave_no_references(world: World) -> None:
-    retain = derivation._retain_version_writes
-    derivation._retain_version_writes = lambda key, version, requester: retain(
+    retain = derivation._save_to_history_writes
+    derivation._save_to_history_writes = lambda key, version, requester: retain(
         key, version, requester
     )[:1]
 
 
 @mutation("every read of the past checks that its point has not expired", "fair")
 def reads_ignore_expiry(world: World) -> None:
-    PastReader._require_readable = lambda self, bucket, kept: None
+    PastReader._require_not_expired = lambda self, bucket, kept: None
 
 
 @mutation("expiry keeps what a snapshot needs", "fair")

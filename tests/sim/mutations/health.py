@@ -10,7 +10,7 @@ from dataclasses import replace
 from ops.canary.canary import Canary
 from ops.canary.result import CanaryResult
 from ops.health import assess
-from ops.keeper.repair.node_runs import NodeRuns
+from ops.keeper.repair.node_runs import NodeProcessIds
 from tests.sim.mutations.registry import mutation
 
 
@@ -41,7 +41,7 @@ def the_canary_is_ignored(world):
 @mutation("a scan does not vouch for a node that has restarted since", "fair")
 def scan_outlives_a_restart(world):
     """Trust the last scan for as long as the drives are not seen offline."""
-    NodeRuns.restarted_drives = lambda *_: frozenset()
+    NodeProcessIds.restarted_drives = lambda *_: frozenset()
 
 
 @mutation("the state is ok only while any one machine can stop", "fair")

@@ -8,14 +8,14 @@ import math
 
 from ops.keeper import runner
 from placement.metastore.key_watch import KeyWatch
-from placement.runtime.quiet_watch import QuietWatch
-from storage_node.drive.trouble import TroubleSignal
+from placement.runtime.quiet_watch import ChangeWatch
+from storage_node.drive.trouble import DriveProblemSignal
 from tests.sim.mutations.registry import mutation
 
 
 @mutation("idle jobs stop polling", "fair")
 def jobs_never_sleep(world):
-    QuietWatch.is_quiet_since = lambda self, moment: False
+    ChangeWatch.is_unchanged_since = lambda self, moment: False
 
 
 @mutation("a change of its keys wakes a job", "fair")
@@ -25,7 +25,7 @@ def key_watches_miss_changes(world):
 
 @mutation("a damaged shard wakes repair", "fair")
 def nodes_report_no_damage(world):
-    TroubleSignal.update = lambda self: None
+    DriveProblemSignal.update = lambda self: None
 
 
 @mutation("a sleeping job still runs now and then", "fair")

@@ -30,10 +30,10 @@ from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.retry import Transactions, TxnOutcome
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
-from ops.keeper.gc.orphan_candidates import CandidateFilter
+from ops.keeper.gc.orphan_candidates import OrphanPrefilter
 from ops.keeper.gc.write_windows import WriteWindowTracker
 from ops.keeper.jobs import BackgroundJobs
-from ops.store.rollback_detector import DriveLineages
+from ops.store.rollback_detector import RollbackStamps
 from placement.errors import OutcomeUnknown
 from placement.ids import BucketId
 from placement.metastore.interface import KeyValue, Put, Range, RangeResult, Txn
@@ -199,7 +199,7 @@ def the_sweep_does_not_claim(world: World) -> None:
 def garbage_is_not_queued(world: World) -> None:
     """Leave the shards of replaced and deleted objects to the sweep."""
     gateway.metadata.transactions.blob_groups.release_blob_group_writes = lambda *ignored: ()
-    gateway.metadata.objects.versions._release_group = lambda *ignored, **named: None
+    gateway.metadata.objects.versions._release_blob_group = lambda *ignored, **named: None
 
 
 @mutation("a shard's header names its group and owner record", "fair")
@@ -216,10 +216,10 @@ def shards_name_no_owner(world: World) -> None:
 @mutation("the sweep keeps metadata snapshots", "power")
 def snapshots_are_swept(world: World) -> None:
     """Treat every blob that no object refers to as an orphan, including metadata snapshots."""
-    is_named = CandidateFilter._refers_to_blob
+    is_named = OrphanPrefilter._refers_to_blob
 
     async def only_objects_name(
-        self: CandidateFilter, owner: KeyValue, envelope: ShardEnvelope
+        self: OrphanPrefilter, owner: KeyValue, envelope: ShardEnvelope
     ) -> bool:
         is_snapshot = owner.key.startswith(keys.SNAPSHOT_PARTS)
         return not is_snapshot and await is_named(self, owner, envelope)
@@ -230,8 +230,8 @@ def snapshots_are_swept(world: World) -> None:
     async def claimed(*ignored: Any) -> bool:
         return True
 
-    CandidateFilter._refers_to_blob = only_objects_name
-    ops.keeper.blob_usage._usage_of_part = orphan
+    OrphanPrefilter._refers_to_blob = only_objects_name
+    ops.keeper.blob_usage._snapshot_part_usage = orphan
     ops.keeper.gc.orphan_search.claim_snapshot_part = claimed
 
 
@@ -306,7 +306,7 @@ def metadata_rollback_is_ignored(world: World) -> None:
 @mutation("nothing is deleted if the metadata lacks a stamp that a drive has", "power")
 def metadata_fork_is_ignored(world: World) -> None:
     """Trust restored metadata as soon as its counters have passed those on the drives."""
-    DriveLineages._needs_deletion_hold = lambda self, drive, recorded, state: False
+    RollbackStamps._needs_deletion_hold = lambda self, drive, recorded, state: False
 
 
 # -- unknown outcomes ----------------------------------------------------------------------------

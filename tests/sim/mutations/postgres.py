@@ -12,7 +12,7 @@ from placement.metastore.leases import Leases
 from placement.metastore.postgres import batch, reader, writer
 from placement.metastore.postgres.batch import Batch, BatchPlan
 from placement.metastore.postgres.database import Commit, LogHead, Query, Scan, range_bounds
-from placement.metastore.postgres.watches import LogWatches
+from placement.metastore.postgres.watches import CommitLogWatches
 from placement.metastore.postgres.witness import Witness
 from placement.metastore.postgres.writer import MetadataWriter
 from tests.sim.mutations.registry import POSTGRES, mutation
@@ -38,7 +38,7 @@ def batches_follow_any_row(_: None) -> None:
 def refusals_need_no_commit(_: None) -> None:
     commit = MetadataWriter._commit
 
-    async def skip(self: MetadataWriter, evaluated: Batch, watches: LogWatches) -> bool:
+    async def skip(self: MetadataWriter, evaluated: Batch, watches: CommitLogWatches) -> bool:
         is_needless = self._watches is not None and self._queue and not evaluated._revisions
         return bool(is_needless) or await commit(self, evaluated, watches)
 
@@ -109,10 +109,10 @@ def revisions_repeat_after_a_restore(_: None) -> None:
 
 @mutation("watches resume from the database's log", POSTGRES)
 def history_ends_with_the_writer(_: None) -> None:
-    async def refuse(self: LogWatches, *arguments: Any, previous: bool) -> None:
+    async def refuse(self: CommitLogWatches, *arguments: Any, previous: bool) -> None:
         raise RevisionCompacted(self.recent.floor)
 
-    LogWatches._read_log = refuse
+    CommitLogWatches._read_log = refuse
 
 
 @mutation("a new writer gives every lease its full time", POSTGRES)

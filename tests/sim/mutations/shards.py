@@ -33,10 +33,10 @@ from ops.keeper.gc.orphan_search import OrphanSearch
 from ops.keeper.repair.absent_drives import DriveStateTimer
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes
 from ops.keeper.repair.blob_repair import BlobRepair
-from ops.keeper.repair.epoch_closing import EpochClosing
-from ops.keeper.repair.ranges.terms import RangeTerm
+from ops.keeper.repair.epoch_closing import EpochClosingJob
+from ops.keeper.repair.ranges.terms import RangeLeadership
 from ops.keeper.repair.scan_job import ShardScan
-from ops.keeper.repair.term_fence import TermFence
+from ops.keeper.repair.term_fence import LeadershipFence
 from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.processes.keeper_command import ClusterJobs
 from placement.cluster_map import MapDrive
@@ -116,7 +116,7 @@ def one_shard_decides(world: World) -> None:
         data = pread(entry.envelope_length, entry.offset + HEADER_SIZE_BYTES)
         return None if data is None else bytes(data)
 
-    evaluate = OrphanSearch._evaluate
+    evaluate = OrphanSearch._classify_blob
 
     async def by_one_shard(self: OrphanSearch, found: Any, min_age_seconds: float) -> Any:
         for envelope in [held.envelope for held in found.shards]:
@@ -130,7 +130,7 @@ def one_shard_decides(world: World) -> None:
                 found = BlobEnvelopes(tuple(shards), 0)
         return await evaluate(self, found, min_age_seconds)
 
-    OrphanSearch._evaluate = by_one_shard
+    OrphanSearch._classify_blob = by_one_shard
     storage_node.drive.reader.read_envelope = unverified
 
 
@@ -182,10 +182,10 @@ def writes_leave_no_marks(world: World) -> None:
 def epochs_closed_unverified(world: World) -> None:
     """Close an epoch while its moves are still running, which allows drives to be removed."""
 
-    async def work(self: EpochClosing) -> None:
+    async def work(self: EpochClosingJob) -> None:
         await self._maps.change(close_earlier_epochs)
 
-    EpochClosing.work = work
+    EpochClosingJob.work = work
 
 
 @mutation(
@@ -207,7 +207,7 @@ def keeper_state_outlives_its_term(world: World) -> None:
 
     ClusterJobs._prepare_job_for_term = begin
     ClusterJobs._repair_leader_preconditions = lambda self: ()
-    TermFence.is_intact = lambda self: asyncio.sleep(0, True)
+    LeadershipFence.is_intact = lambda self: asyncio.sleep(0, True)
 
 
 @mutation("nodes reject late requests from an expired leadership term", "moves")
@@ -225,26 +225,26 @@ def expired_terms_are_accepted(world: World) -> None:
 def range_leaders_announce_no_term(world: World) -> None:
     """Let a range leader list and delete shards without fencing the nodes."""
 
-    async def fence(self: RangeTerm) -> Any:
+    async def fence(self: RangeLeadership) -> Any:
         return dict(sorted(self._nodes.items()))
 
-    RangeTerm.fence = fence
+    RangeLeadership.fence = fence
 
 
 @mutation("a range leader deletes a shard only if the roster of keepers is unchanged", "moves")
 def deletes_ignore_the_roster(world: World) -> None:
     """Let a former range leader continue to delete shards."""
 
-    async def no_refusal(self: RangeTerm) -> None:
+    async def no_refusal(self: RangeLeadership) -> None:
         return None
 
-    RangeTerm._why_deletion_is_refused = no_refusal
+    RangeLeadership._why_deletion_is_refused = no_refusal
 
 
 @mutation("a range leader deletes a shard only if its map is still current", "moves")
 def deletes_ignore_the_map(world: World) -> None:
     """Let a range leader delete shards that are surplus only under an older map."""
-    RangeTerm._is_map_current = staticmethod(lambda used, current: True)
+    RangeLeadership._is_map_current = staticmethod(lambda used, current: True)
 
 
 @mutation("a write needs at least k + 1 shards", "offline drives")
@@ -285,7 +285,7 @@ def copies_keep_reduced_width(world: World) -> None:
     async def never(self: Commits, source_key: bytes) -> bool:
         return False
 
-    Commits._has_reduced_width = never
+    Commits._awaits_reencoding = never
 
 
 @mutation("shards that a newer map would place differently are written again", "moves")
@@ -307,13 +307,13 @@ def retried_commits_ignore_placement(world: World) -> None:
 @mutation("only one planned move runs at a time", "moves")
 def moves_do_not_wait_for_each_other(world: World) -> None:
     """Allow a drive to be removed while it is still being drained."""
-    placement.map_changes._require_no_open_epochs = lambda now: None
+    placement.map_changes._require_moves_finished = lambda now: None
 
 
 @mutation("no drive is marked out while two failure domains are offline", "offline drives")
 def two_hosts_are_marked_out(world: World) -> None:
     """Mark out every drive that is offline for longer than the grace period."""
-    ops.keeper.repair.absent_drives.auto_out_blocker = lambda now, lost: None
+    ops.keeper.repair.absent_drives.why_cannot_mark_out = lambda now, lost: None
 
 
 @mutation("the grace period runs only while etcd is healthy", "offline drives")

@@ -72,12 +72,12 @@ def completions_ignore_the_parts(world: World) -> None:
 @mutation("a repeated completion with the same token gets the same response", "uploads")
 def completions_are_not_kept(world: World) -> None:
     """Discard the token and the result of a completed upload."""
-    done = gateway.metadata.multipart.upload_commits._completed_record
+    done = gateway.metadata.multipart.upload_commits._completed_upload_record
 
     def forgotten(*arguments: Any) -> UploadRecord:
         return msgspec.structs.replace(done(*arguments), token=b"", result=None)
 
-    gateway.metadata.multipart.upload_commits._completed_record = forgotten
+    gateway.metadata.multipart.upload_commits._completed_upload_record = forgotten
 
 
 @mutation("a rejected completion reopens the upload", "uploads")

@@ -6,7 +6,7 @@ from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.records import GarbageRecord, decode
 from ops.store.metadata_age import read_metadata_state
-from ops.store.rollback_detector import DriveLineages
+from ops.store.rollback_detector import RollbackStamps
 from placement.metastore.interface import Range, prefix_end
 from tests.sim.checks import rebuild_mismatch
 from tests.sim.model import InvariantViolation
@@ -179,7 +179,7 @@ async def etcd_is_rolled_back_and_overtakes_the_drives(context: ScenarioContext)
     drive, state = await context.drive_of_some_shard(), await read_metadata_state(context.operator)
     assert state is not None
     # Simulated nodes write no mark files, so the script compares and stamps in their place.
-    node = DriveLineages(context.operator, state.record.cluster_id, world.process("stamps"))
+    node = RollbackStamps(context.operator, state.record.cluster_id, world.process("stamps"))
     node.on_drives[drive] = ()
     await node.compare([drive], stamps=True)
     (_, older), operations = world.etcd.backup(), list(world.history.operations)

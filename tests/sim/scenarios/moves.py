@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 from unittest import mock
 
-from ops.keeper.repair.ranges.terms import RangeTerm
+from ops.keeper.repair.ranges.terms import RangeLeadership
 from placement.cluster_map import DriveState
 from placement.ids import BlobId, DriveId
 from placement.map_changes import add_drives, return_to_service
@@ -139,7 +139,7 @@ async def an_earlier_release_leads_for_a_while(context: ScenarioContext) -> None
     await context.drain(drive)
     await context.wait_for_trap(trap)
     context.world.keepers[1].process.pause(PAUSE_SECONDS)
-    with mock.patch.object(RangeTerm, "_is_map_current", return_value=True):
+    with mock.patch.object(RangeLeadership, "_is_map_current", return_value=True):
         await context.sleep(PAUSE_SECONDS - 1.0)
     trap.released.set()
     await context.sleep(0.5)

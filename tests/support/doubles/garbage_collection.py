@@ -35,7 +35,7 @@ class CollectorHarness:
         result = await self.metastore.range(
             Range(keys.WRITE_WINDOWS, prefix_end(keys.WRITE_WINDOWS))
         )
-        return [keys.window_number(kv.key) for kv in result.kvs]
+        return [keys.write_window_number(kv.key) for kv in result.kvs]
 
     async def entry(self) -> GarbageRecord | None:
         """Return the garbage entry for `GROUP`, if there is one."""

@@ -15,7 +15,6 @@ from placement.map_changes import (
     OPEN_EPOCHS_MAX,
     MapChangeError,
     add_drives,
-    auto_out_blocker,
     close_earlier_epochs,
     drain,
     failure_domain_of,
@@ -26,6 +25,7 @@ from placement.map_changes import (
     return_to_service,
     scale_weights_to_capacity,
     weight_for_capacity,
+    why_cannot_mark_out,
     with_scheme,
 )
 from placement.schemes import Scheme
@@ -166,17 +166,17 @@ def test_scheme_change_requires_enough_drives() -> None:
 
 def test_no_drive_is_marked_out_if_two_domains_are_missing_or_too_few_remain() -> None:
     seven = cluster(7)
-    assert auto_out_blocker(seven, ids(1)) is None
-    assert auto_out_blocker(seven, ids(1, 2)) == "more than one failure domain is missing"
-    assert auto_out_blocker(cluster(6), ids(1)) == (
+    assert why_cannot_mark_out(seven, ids(1)) is None
+    assert why_cannot_mark_out(seven, ids(1, 2)) == "more than one failure domain is missing"
+    assert why_cannot_mark_out(cluster(6), ids(1)) == (
         "5 drives are left, fewer than the 6 of scheme 4+2"
     )
     hosts = first_map([record(i, host=f"h{i % 5}") for i in range(10)], Scheme(4, 2), 256)
-    assert auto_out_blocker(hosts, ids(0, 5)) is None
+    assert why_cannot_mark_out(hosts, ids(0, 5)) is None
     zones = first_map(
         [record(i, host=f"h{i}", zone=f"z{i % 3}") for i in range(9)], Scheme(4, 2), 256
     )
-    assert auto_out_blocker(zones, ids(0, 3, 6)) is None
+    assert why_cannot_mark_out(zones, ids(0, 3, 6)) is None
     assert failure_domain_of(zones, zones.drives[0]) == ("z0",)
 
 

@@ -103,7 +103,7 @@ async def _rounds(node: Node, seconds: float) -> None:
     loop = asyncio.get_running_loop()
     end = loop.time() + seconds
     while loop.time() < end:
-        node._supervisor._start_slot_maintenance()
+        node._supervisor._start_drive_maintenance()
         await asyncio.sleep(0.05)
 
 

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from placement.ids import BlobId, DriveId
-from storage_node.drive.compaction import compact_one
+from storage_node.drive.compaction import compact_one_segment
 from storage_node.drive.health import IndexCompleteness
 from storage_node.formats.segment_record import HEADER_SIZE_BYTES, shard_key
 from storage_node.formats.shard import decode_envelope
@@ -221,7 +221,7 @@ async def test_damage_that_compaction_moves_behind_the_position_is_found_in_the_
     position = (await filled.step(ScrubPosition(), 0.96)).position
     filled.flip(survivor, 5_000)
     await node.delete([(drive.id, shard) for shard in others])
-    assert await compact_one(drive, node._committer, node._offload, 1 << 30)
+    assert await compact_one_segment(drive, node._committer, node._offload, 1 << 30)
     assert (await filled.step(position)).damaged == [shard_key(survivor.blob, 0)]
 
 

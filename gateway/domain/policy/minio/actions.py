@@ -49,7 +49,7 @@ _MINIO_S3_ACTIONS: Final = (
 OBJECT_ACL_ACTIONS: Final = frozenset(
     _with_s3_prefix("GetObjectAcl GetObjectVersionAcl PutObjectAcl PutObjectVersionAcl")
 )
-"""Object actions that MinIO checks on the bucket."""
+"""Object ACL actions, which MinIO authorizes against the bucket instead of the object."""
 _POLICY_GOVERNED_ACTIONS: Final = OBJECT_ACL_ACTIONS.union(
     _with_s3_prefix(
         """GetAccelerateConfiguration GetBucketAcl GetBucketLogging GetBucketRequestPayment
@@ -120,7 +120,7 @@ class MinioActions:
         return len(self.s3_actions) == len(_REQUIRED_MINIO_ACTIONS)
 
     def names(self, action: str) -> bool:
-        """Return whether an Action element matches an action by AWS's rules."""
+        """Return whether the statement's Action list matches `action`, using AWS's matching."""
         return not self.negated and self._ignoring_case.matches(action)
 
     def applies_by_name(self, action: str) -> bool:

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Final
 
-from gateway.domain.policy.conditions import read_conditions
+from gateway.domain.policy.conditions import parse_conditions
 from gateway.domain.policy.document import Policy, Statement
 from gateway.domain.policy.wildcards import Pattern, PatternSet
 
@@ -36,5 +36,5 @@ def _apply_to_statement(statement: Statement) -> Statement:
     return replace(
         statement,
         actions=PatternSet((*statement.actions, *implied)),
-        conditions=(*read_conditions(block, variables=False), *statement.conditions),
+        conditions=(*parse_conditions(block, variables=False), *statement.conditions),
     )

@@ -13,7 +13,7 @@ from gateway.domain.policy.wildcards import Pattern, resolve_no_variables
 ConditionBlock = dict[str, dict[str, list[str]]]
 
 _RENAMED_KEYS: Final = {"aws:userid": "aws:username", "ldap:username": "aws:username"}
-"""Keys whose value in MinIO is the user's name."""
+"""Condition keys that hold the user's name in MinIO, and so are renamed in translation."""
 _MINIO_VARIABLE_NAME_PATTERN: Final = re.compile(
     r"aws:(?:Referer|SourceIp|UserAgent|SecureTransport|CurrentTime|EpochTime|principaltype|userid"
     r"|username|groups)|s3:(?:signatureversion|authType|signatureAge|x-amz-content-sha256"
@@ -71,7 +71,7 @@ def translate_conditions(block: object) -> ConditionBlock | None:
 def _translate_condition(
     operator: str, key: str, values: list[str]
 ) -> Iterator[tuple[str, list[str]]]:
-    """Yield the operators and values that together test a key as one MinIO condition does."""
+    """Yield the AWS operators and values that together are equivalent to one MinIO condition."""
     qualifier, _, name = operator.rpartition(":")
     if name == "BinaryEquals":
         name, values = "StringEquals", [_decode_binary(each) for each in values]

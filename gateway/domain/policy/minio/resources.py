@@ -12,7 +12,7 @@ _NAME_OR_PREFIX: Final = re.compile(r"[^*?]*\**")
 
 
 class ResourcePatterns(NamedTuple):
-    """The patterns that select the same buckets and objects under AWS's rules."""
+    """The AWS-style bucket and object patterns equivalent to a MinIO statement's resources."""
 
     buckets: list[str]
     objects: list[str]

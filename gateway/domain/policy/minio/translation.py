@@ -97,7 +97,7 @@ def translate_bucket_policy(document: str) -> str:
     keep their form, because mc could not remove them otherwise. `apply_minio_bucket_rules` gives
     them MinIO's meaning when the policy is loaded.
     """
-    parsed = [each for each in _parse_statements(document) if _is_for_anybody(each.principal)]
+    parsed = [each for each in _parse_statements(document) if _matches_anonymous(each.principal)]
     statements = [translated for each in parsed for translated in _bucket_statements(each)]
     if not statements:
         return ""
@@ -153,7 +153,7 @@ def _parse_statements(text: str) -> Iterator[_MinioStatement]:
 
 
 def _normalize_fields(given: object, known: Sequence[str]) -> _Json:
-    """Return the fields that are not null under their usual names, because MinIO ignores case."""
+    """Drop null policy fields and fix the case of field names, which MinIO ignores."""
     if not isinstance(given, dict):
         raise MalformedPolicy("Each statement must be a JSON object.")
     names = {name.lower(): name for name in known}
@@ -169,7 +169,7 @@ def _normalize_fields(given: object, known: Sequence[str]) -> _Json:
 
 
 def _parse_list(fields: _Json, name: str) -> tuple[list[str], bool]:
-    """Return the strings of an element or of its negation, and whether they are negated."""
+    """Return the strings of a field such as Action or NotAction, and whether it is the Not form."""
     plain, negated = fields.get(name), fields.get(f"Not{name}")
     if plain and negated:
         raise MalformedPolicy(f"A statement cannot have both {name} and Not{name}.")
@@ -194,7 +194,7 @@ def _validate_statement(actions: MinioActions, resources: list[str]) -> None:
 
 
 def _s3_statements(statement: _MinioStatement) -> Iterator[_Json]:
-    """Yield separate statements for buckets and objects, because their patterns differ."""
+    """Translate a MinIO statement's S3 actions into separate bucket and object statements."""
     actions, negated = statement.actions, statement.negates_resources
     excludes = statement.allows is negated
     patterns = translate_resources(statement.s3_patterns, excludes=excludes)
@@ -242,7 +242,7 @@ def _admin_statements(statement: _MinioStatement) -> Iterator[_Json]:
 
 
 def _iam_statements(statement: _MinioStatement) -> Iterator[_Json]:
-    """Yield a statement for IAM and STS actions, which keep AWS's meaning."""
+    """Yield a statement with a MinIO statement's IAM and STS actions, which are not translated."""
     if statement.actions.negated:
         return
     selected = [
@@ -262,7 +262,7 @@ def _iam_statements(statement: _MinioStatement) -> Iterator[_Json]:
 # Bucket policies
 
 
-def _is_for_anybody(principal: object) -> bool:
+def _matches_anonymous(principal: object) -> bool:
     """Return whether a Principal element matches anonymous callers."""
     if isinstance(principal, dict):
         principal = next((value for name, value in principal.items() if name.upper() == "AWS"), [])
@@ -271,7 +271,7 @@ def _is_for_anybody(principal: object) -> bool:
 
 
 def _bucket_statements(statement: _MinioStatement) -> Iterator[_Json]:
-    """Yield the statement with the actions that fit its resources, unless there are none."""
+    """Yield a bucket policy statement with only the actions valid for its resources, if any."""
     resources = [_S3_PREFIX + each for each in statement.s3_patterns]
     types = [matchable_resource_types(each) for each in resources]
     negated = statement.negates_resources

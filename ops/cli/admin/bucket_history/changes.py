@@ -1,4 +1,4 @@
-"""`ostraka admin bucket changes`: prints a bucket's changes, or who made how many."""
+"""`ostraka admin bucket changes`: prints a bucket's changes, or their counts by requester."""
 
 from collections.abc import Iterator
 from contextlib import suppress

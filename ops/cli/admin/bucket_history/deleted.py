@@ -17,7 +17,7 @@ from ops.cli.admin.bucket_history.prompts import (
     WithSettings,
     Yes,
     bucket_path,
-    confirm_loss,
+    confirm_data_loss,
     join_requesters,
     local_time_text,
     rewind_command,
@@ -49,7 +49,7 @@ DeletedId = Annotated[
 
 def list_deleted(options: AdminOptions) -> None:
     """List the deleted buckets that can be brought back, and who deleted them."""
-    buckets, _ = _read_all(options)
+    buckets, _ = _read_deleted(options)
     if options.as_json:
         print_json(buckets)
     else:
@@ -77,7 +77,7 @@ def undelete_bucket(
     """Bring back a deleted bucket and its objects. It must have had the store's default history."""
     if new_name == "":
         raise ConfigError("--as is empty; give a name, or leave the option out")
-    deleted, now_us = _find_one(options, bucket, bucket_id)
+    deleted, now_us = _find_deleted(options, bucket, bucket_id)
     with convert_errors(ValueError, to=ConfigError):
         time_us = None if to is None else parse_past_time_us(to, now_us)
     path = f"{_DELETED_BUCKETS_PATH}/{deleted.id}/undelete"
@@ -107,9 +107,9 @@ def discard_bucket(
     options: AdminOptions, bucket: Bucket, bucket_id: DeletedId = None, yes: Yes = False
 ) -> None:
     """Permanently erase a deleted bucket before its time, to free its space."""
-    deleted, _ = _find_one(options, bucket, bucket_id)
+    deleted, _ = _find_deleted(options, bucket, bucket_id)
     if not yes:
-        confirm_loss(
+        confirm_data_loss(
             f"This erases the deleted bucket {deleted.name}, with its snapshots and at least"
             f" {size_text(deleted.size_bytes)} of objects. It can then no longer be undeleted."
         )
@@ -118,7 +118,7 @@ def discard_bucket(
     print_outcome(deleted, message, as_json=options.as_json)
 
 
-def _read_all(options: AdminOptions) -> tuple[list[DeletedBucketView], int]:
+def _read_deleted(options: AdminOptions) -> tuple[list[DeletedBucketView], int]:
     """Return all deleted buckets in the order of their deletion, and the store's time."""
     pages = list(
         options.pages(DeletedBucketPage, _DELETED_BUCKETS_PATH, {}, lambda page: page.next)
@@ -127,11 +127,11 @@ def _read_all(options: AdminOptions) -> tuple[list[DeletedBucketView], int]:
     return sorted(buckets, key=lambda each: each.deleted_us), pages[-1].now_us
 
 
-def _find_one(
+def _find_deleted(
     options: AdminOptions, name: str, bucket_id: str | None
 ) -> tuple[DeletedBucketView, int]:
     """Return the deleted bucket that the arguments name and the store's time, or exit."""
-    buckets, now_us = _read_all(options)
+    buckets, now_us = _read_deleted(options)
     found = [each for each in buckets if each.name == name and bucket_id in (None, each.id)]
     if not found:
         wanted = escape_unprintable(name if bucket_id is None else f"{name} with ID {bucket_id}")

@@ -51,14 +51,14 @@ def join_requesters(names: list[str] | None) -> str:
 
 
 def rewind_command(options: AdminOptions, bucket: str, *arguments: str) -> str:
-    """Return a rewind command for the store that this command addresses."""
+    """Return an `ostraka admin bucket rewind` command line for the store that `options` select."""
     store = () if options.url == URL_DEFAULT else ("--url", options.url)
     directory = () if options.directory is None else ("--dir", str(options.directory))
     words = ("ostraka", "admin", "bucket", "rewind", bucket, *arguments, *store, *directory)
     return escape_unprintable(shlex.join(words))
 
 
-def confirm_loss(loss: str) -> None:
+def confirm_data_loss(loss: str) -> None:
     """Describe what will be lost and ask on the terminal. Fail unless the user agrees."""
     if not sys.stdin.isatty():
         raise OperationFailed(f"{loss} Add --yes to confirm.")

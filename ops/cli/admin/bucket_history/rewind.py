@@ -100,7 +100,7 @@ def rewind_bucket(
         raise ConfigError("--cancel stops the running rewind, and takes no --to")
     path = bucket_path(bucket, "rewinds")
     if to is None:
-        rewind = _find_latest(options, bucket, must_run=cancel)
+        rewind = _latest_rewind(options, bucket, must_run=cancel)
         if cancel:
             rewind = options.request(RewindView, "POST", f"{path}/{rewind.id}/cancel")
     else:
@@ -118,7 +118,7 @@ def rewind_bucket(
             return
         rewind = options.request(RewindView, "POST", path, _non_default_fields(request))
     if not options.as_json:
-        print_message(f"rewind of {_describe(bucket, rewind, rewind.time_us)}")
+        print_message(f"rewind of {_rewind_text(bucket, rewind, rewind.time_us)}")
     rewind = follow_rewind(options, rewind)
     print_rewind_result(options, rewind)
     if not cancel and not rewind.is_complete:
@@ -131,7 +131,7 @@ def _non_default_fields(request: RewindRequest) -> dict[str, object]:
     return {name: value for name, value in asdict(request).items() if value != defaults[name]}
 
 
-def _find_latest(options: AdminOptions, bucket: str, *, must_run: bool) -> RewindView:
+def _latest_rewind(options: AdminOptions, bucket: str, *, must_run: bool) -> RewindView:
     rewinds = options.get(list[RewindView], bucket_path(bucket, "rewinds"))
     for rewind in rewinds:
         if rewind.state == RUNNING:
@@ -164,7 +164,7 @@ def _parse_target(options: AdminOptions, bucket: str, text: str) -> RewindReques
     return RewindRequest(time_us=time_us)
 
 
-def _describe(bucket: str, request: RewindRequest | RewindView, time_us: int) -> str:
+def _rewind_text(bucket: str, request: RewindRequest | RewindView, time_us: int) -> str:
     subject = f"bucket {bucket}"
     if request.key or request.prefix:
         subject = f"{bucket}/{request.key or request.prefix + '*'}"
@@ -176,14 +176,14 @@ def _describe(bucket: str, request: RewindRequest | RewindView, time_us: int) ->
 
 
 def _print_preview(options: AdminOptions, bucket: str, request: RewindRequest) -> None:
-    """Print the changes page by page, so that their number does not matter."""
+    """Print what a rewind would change, one page at a time to limit memory use."""
     query = {name: str(value) for name, value in _non_default_fields(request).items()}
     totals, separator, path = RewindTotals(), "", bucket_path(bucket, "rewind-preview")
     for index, page in enumerate(options.pages(RewindPreview, path, query, lambda page: page.next)):
         if index == 0 and options.as_json:
             typer.echo(f'{{"dry_run": true, "time_us": {page.time_us}, "changes": [', nl=False)
         elif index == 0:
-            subject = _describe(bucket, replace(request, by=page.by), page.time_us)
+            subject = _rewind_text(bucket, replace(request, by=page.by), page.time_us)
             print_message(f"dry run: rewind of {subject}")
         for change in page.changes:
             if options.as_json:
@@ -262,13 +262,13 @@ def print_rewind_result(options: AdminOptions, rewind: RewindView) -> None:
         target = rewind.snapshot or datetime_of(rewind.time_us).isoformat()
         into = ("--into", rewind.into) if rewind.into else ()
         by = (f"--by={name}" for name in rewind.by.split())
-        again = ("--to", target, *_scope_arguments(rewind), *into, *by)
+        again = ("--to", target, *_key_or_prefix_args(rewind), *into, *by)
         typer.echo(f"  {rewind_command(options, rewind.bucket, *again)}")
     has_written = totals.restored or totals.deleted or rewind.settings.restored
     if rewind.undo_snapshot and (has_written or rewind.state != DONE):
         settings = ("--settings",) if rewind.with_settings else ()
-        own = ("--by", rewind.undo_by) if rewind.undo_by else ()
-        undo = ("--to", rewind.undo_snapshot, *_scope_arguments(rewind), *own, *settings)
+        own = ("--by", rewind.undo_requester) if rewind.undo_requester else ()
+        undo = ("--to", rewind.undo_snapshot, *_key_or_prefix_args(rewind), *own, *settings)
         print_message("to undo this rewind:")
         typer.echo(f"  {rewind_command(options, rewind.into or rewind.bucket, *undo)}")
 
@@ -324,7 +324,7 @@ def _no_changes_text(rewind: RewindView) -> str:
     return escape_unprintable(f"no object that matches {name} differs from its state then{hint}")
 
 
-def _scope_arguments(rewind: RewindView) -> tuple[str, ...]:
+def _key_or_prefix_args(rewind: RewindView) -> tuple[str, ...]:
     if rewind.key:
         return ("--key", rewind.key)
     return ("--prefix", rewind.prefix) if rewind.prefix else ()

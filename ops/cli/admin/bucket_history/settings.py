@@ -6,7 +6,12 @@ from typing import Annotated, Any, Final
 import typer
 
 from ops.admin.bucket_history.models import BucketHistoryView, BucketSnapshotView, PurgedKey
-from ops.cli.admin.bucket_history.prompts import Yes, bucket_path, confirm_loss, local_time_text
+from ops.cli.admin.bucket_history.prompts import (
+    Yes,
+    bucket_path,
+    confirm_data_loss,
+    local_time_text,
+)
 from ops.cli.admin.client import AdminRequestError
 from ops.cli.admin.options import AdminOptions, Bucket, command
 from ops.cli.admin.output import (
@@ -67,7 +72,7 @@ def bucket_history(
         try:
             history = options.request(BucketHistoryView, "PUT", path, body)
         except _ConfirmationRequired as loss:
-            confirm_loss(str(loss))
+            confirm_data_loss(str(loss))
             history = options.request(BucketHistoryView, "PUT", path, body | {"discard": True})
     if options.as_json:
         print_json(history)
@@ -99,7 +104,7 @@ def purge_key(
     """Permanently erase one key from a bucket's history and snapshots. Delete the object first."""
     name = escape_unprintable(f"{bucket}/{key}")
     if not yes:
-        confirm_loss(
+        confirm_data_loss(
             f"This erases every earlier state of {name} from the history and from all snapshots."
             " No rewind can bring them back."
         )

@@ -105,7 +105,7 @@ async def connect(address: BrokerAddress, login: BrokerLogin) -> NatsPublisher |
 
 
 def _require_enforced_tls() -> None:
-    """Reject an old nats-py, which an upgrade of Ostraka without the extra leaves installed."""
+    """Reject a nats-py version so old that it may send the password without TLS."""
     installed = version("nats-py")
     if tuple(map(int, re.findall(r"\d+", installed)[:2])) < _ENFORCES_TLS_SINCE:
         raise ConnectionError(

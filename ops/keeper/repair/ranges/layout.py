@@ -25,7 +25,7 @@ class RangeLayout(msgspec.Struct, frozen=True):
         return self.partition_count // self.range_count
 
     def ranges_led_by(self, keeper: int, keepers: int) -> range:
-        """Return the ranges that keeper number `keeper` of `keepers` leads. There may be none."""
+        """Return the partition ranges, if any, assigned to keeper number `keeper` of `keepers`."""
         count = self.range_count
         return range(keeper * count // keepers, (keeper + 1) * count // keepers)
 
@@ -36,7 +36,7 @@ class RangeLayout(msgspec.Struct, frozen=True):
         return self.partitions_in(range(number, number + 1))
 
     def first_bytes_of(self, ranges: range) -> range:
-        """Return the first bytes of the blob ids in the ranges."""
+        """Return every value that a blob id's first byte can have in these partition ranges."""
         per_range = len(ALL_BLOB_ID_FIRST_BYTES) // self.range_count
         return range(ranges.start * per_range, ranges.stop * per_range)
 

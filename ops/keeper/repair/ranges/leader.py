@@ -19,7 +19,7 @@ from ops.keeper.repair.ranges.passes import INITIAL_PASS_PRIORITY, PartitionPass
 from ops.keeper.repair.ranges.plan import RepairPlan, partitions_per_pass
 from ops.keeper.repair.ranges.roster import Assignment, KeeperReport, Roster
 from ops.keeper.repair.ranges.suspects import PartitionSignatures, RepairNeedEstimator
-from ops.keeper.repair.ranges.terms import MayDelete, RangeTerm
+from ops.keeper.repair.ranges.terms import MayDelete, RangeLeadership
 from placement.errors import PeerUnavailable
 from placement.ids import Partition
 from placement.metastore.interface import Metastore
@@ -73,7 +73,7 @@ class RangeLeader:
         self._report = report
         self._layout = RangeLayout(view().placement.map.partition_count)
         self._plan = RepairPlan(self._layout)
-        self.term: RangeTerm | None = None
+        self.term: RangeLeadership | None = None
         self._signed: tuple[int, bool] | None = None
         """A checksum of all drives' states, and whether the store was small, when last planned."""
         self._needs_planning = False
@@ -130,7 +130,7 @@ class RangeLeader:
         self._woken.set()
 
     async def work(self) -> bool:
-        """Act on what has changed, then wait a moment, and return `has_work`.
+        """Plan repairs for any changes, wait a moment, and return whether work remains.
 
         The passes continue between calls.
         """
@@ -147,12 +147,12 @@ class RangeLeader:
 
     async def update(self) -> None:
         """Plan and start repair passes, and publish their progress. Raises MetastoreUnavailable."""
-        self._collect_workers()
+        self._reap_workers()
         assignment = await self._roster.refresh()
         term = (
             self.term
             if self.term and self.term.assignment == assignment
-            else await self._begin_term(assignment)
+            else await self._take_assignment(assignment)
         )
         requests = await records.read_requests(self._metastore, term.ranges)
         new = {n: one for n, one in requests.items() if one != self._requests.get(n)}
@@ -171,7 +171,7 @@ class RangeLeader:
             self._workers.append(task)
             self._blob_requests[task] = set(new)
         while len(self._workers) - len(self._blob_requests) < min(WORKERS, len(self._passes)):
-            self._workers.append(asyncio.create_task(self._run_steps(term)))
+            self._workers.append(asyncio.create_task(self._run_pass_steps(term)))
         await self._report_progress()
 
     async def close(self) -> None:
@@ -185,16 +185,16 @@ class RangeLeader:
         self._queue.clear()
         self._blob_requests.clear()
 
-    def _collect_workers(self) -> None:
+    def _reap_workers(self) -> None:
         """Forget the workers that have ended, and raise the error of one that crashed."""
         for worker in [worker for worker in self._workers if worker.done()]:
             self._workers.remove(worker)
             self._blob_requests.pop(worker, None)
             worker.result()
 
-    async def _begin_term(self, assignment: Assignment) -> RangeTerm:
+    async def _take_assignment(self, assignment: Assignment) -> RangeLeadership:
         await self.close()
-        term = RangeTerm(
+        term = RangeLeadership(
             assignment, self._layout, self._roster, self._metastore, self._nodes, self._may_delete
         )
         await self._refresh_map()
@@ -203,7 +203,7 @@ class RangeLeader:
             term.ranges, await records.read_progress(self._metastore, term.ranges)
         )
         self.term, self._signed, self._requests, self._failed = term, None, {}, {}
-        if assignment.count > 1 or not assignment.is_active:
+        if assignment.keeper_count > 1 or not assignment.is_active:
             log.info(
                 "this keeper now repairs %d of the %d ranges of partitions",
                 len(term.ranges),
@@ -211,7 +211,7 @@ class RangeLeader:
             )
         return term
 
-    async def _find_changed_partitions(self, term: RangeTerm) -> None:
+    async def _find_changed_partitions(self, term: RangeLeadership) -> None:
         """Work out which partitions need repair again after a drive or the cluster map has changed.
 
         In a small store, listing everything costs less than finding the affected partitions.
@@ -232,7 +232,7 @@ class RangeLeader:
                 one.reset_priority()
         self._queue = sorted((one.priority, arrival, one) for _, arrival, one in self._queue)
 
-    def _plan_passes(self, term: RangeTerm, *, has_new_requests: bool) -> None:
+    def _plan_passes(self, term: RangeLeadership, *, has_new_requests: bool) -> None:
         if self._failed and self._clock.monotonic() >= self._retry_at:
             self._plan.forget(self._failed)
             self._retry_at, self._needs_planning = self._clock.monotonic() + RETRY_SECONDS, True
@@ -245,12 +245,12 @@ class RangeLeader:
         for signatures in self._plan.plan_passes():
             one = PartitionPass(term, self._repairs, self._clock, signatures)
             self._passes[one] = None
-            self._enqueue(one)
+            self._enqueue_pass(one)
 
-    def _enqueue(self, one: PartitionPass) -> None:
+    def _enqueue_pass(self, one: PartitionPass) -> None:
         heapq.heappush(self._queue, (one.priority, next(self._arrivals), one))
 
-    async def _run_steps(self, term: RangeTerm) -> None:
+    async def _run_pass_steps(self, term: RangeLeadership) -> None:
         while self._queue:
             _, _, one = heapq.heappop(self._queue)
             is_survey = one.priority == INITIAL_PASS_PRIORITY and not one.examined
@@ -265,7 +265,7 @@ class RangeLeader:
             elif is_survey and one.last - one.first >= 4 * size:
                 self._split_pass(one, size)
             else:
-                self._enqueue(one)
+                self._enqueue_pass(one)
 
     async def _step(self, one: PartitionPass) -> None:
         """Run one step of a repair pass. If a node does not respond, wait or fail the pass."""

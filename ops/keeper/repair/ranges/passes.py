@@ -13,7 +13,7 @@ from ops.keeper.repair.drive_listing import PAGE_KEYS, ShardLocations, list_blob
 from ops.keeper.repair.placement_view import PlacementView, count_misplaced
 from ops.keeper.repair.ranges.layout import id_fraction
 from ops.keeper.repair.ranges.suspects import RepairNeedEstimator
-from ops.keeper.repair.ranges.terms import RangeTerm
+from ops.keeper.repair.ranges.terms import RangeLeadership
 from ops.keeper.repair.shard_scan import LocatedBlob, locate_blobs
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
@@ -32,7 +32,7 @@ HEALTHY_PARTITION_PAGE_KEYS = 4096
 log = logging.getLogger("ostraka.keeper.repair")
 
 
-class Suspect(NamedTuple):
+class SuspectBlob(NamedTuple):
     """A blob that may need repair, judging by the locations of its shards."""
 
     blob: BlobId
@@ -48,7 +48,11 @@ class PartitionPass:
     """
 
     def __init__(
-        self, term: RangeTerm, repairs: BlobRepairs, clock: Clock, signatures: Mapping[int, int]
+        self,
+        term: RangeLeadership,
+        repairs: BlobRepairs,
+        clock: Clock,
+        signatures: Mapping[int, int],
     ) -> None:
         self._term = term
         self._repairs = repairs
@@ -110,11 +114,11 @@ class PartitionPass:
 
     async def _list_suspects(
         self, nodes: Mapping[str, NodeInterface], view: PlacementView, rules: RepairNeedEstimator
-    ) -> tuple[list[Suspect], bytes]:
+    ) -> tuple[list[SuspectBlob], bytes]:
         """Return the next page's blobs that may need repair, and the id at which the page ends."""
         page = await list_blobs(nodes, self._position, self._end, self._page_keys)
         suspects = [
-            Suspect(blob, shards, priority)
+            SuspectBlob(blob, shards, priority)
             for blob, shards in page.blobs.items()
             if view.placement.partition(blob) in self.signatures
             and (priority := rules.priority(blob, shards)) is not None
@@ -131,14 +135,14 @@ class PartitionPass:
         self,
         nodes: Mapping[str, NodeInterface],
         view: PlacementView,
-        suspects: list[Suspect],
+        suspects: list[SuspectBlob],
         priority: int,
     ) -> bytes | None:
         """Repair the blobs up to `priority`. If time runs out, return the next blob's id."""
         deadline = self._clock.monotonic() + STEP_TIME_LIMIT_SECONDS
         room = asyncio.Semaphore(CONCURRENT_BLOBS_PER_PARTITION * len(self.signatures))
 
-        async def repair(suspect: Suspect) -> None:
+        async def repair(suspect: SuspectBlob) -> None:
             await self._repair(nodes, view, suspect)
             room.release()
 
@@ -156,7 +160,7 @@ class PartitionPass:
         return None
 
     async def _repair(
-        self, nodes: Mapping[str, NodeInterface], view: PlacementView, suspect: Suspect
+        self, nodes: Mapping[str, NodeInterface], view: PlacementView, suspect: SuspectBlob
     ) -> None:
         repairs = self._repairs
         try:
@@ -179,7 +183,7 @@ class PartitionPass:
 
 
 async def repair_known_blobs(
-    term: RangeTerm, repairs: BlobRepairs, view: PlacementView, refs: Sequence[BlobRef]
+    term: RangeLeadership, repairs: BlobRepairs, view: PlacementView, refs: Sequence[BlobRef]
 ) -> None:
     """Repair blobs that the shard scan found out of place. The scan checks the result."""
     try:

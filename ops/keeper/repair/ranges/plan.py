@@ -63,7 +63,7 @@ class RepairPlan:
         return any(self._current[partition] != one for partition, one in signatures.items())
 
     def accept(self, number: int, revision: int, request: RangeRequest) -> None:
-        """Record a repair request for range `number`, and which partitions it has to wait for."""
+        """Record a repair request for range `number`, and the partitions to repair for it."""
         partitions = self._layout.partitions_of(number)
         if self._request_revisions[number] != revision:  # otherwise an earlier leader has begun it
             self._request_revisions[number] = revision
@@ -85,7 +85,7 @@ class RepairPlan:
         return {partition // size for partition in self._requested | self._requested_in_pass}
 
     def plan_passes(self) -> Sequence[dict[int, int]]:
-        """Group the partitions that need repair into passes, as {partition: signature}."""
+        """Group the partitions to repair into passes, as {partition: drive state checksum}."""
         groups: dict[int, dict[int, int]] = {}
         for partition, signature in self._current.items():
             is_due = self._repaired[partition] != signature or partition in self._requested

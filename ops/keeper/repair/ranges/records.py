@@ -38,7 +38,7 @@ log = logging.getLogger("ostraka.keeper.repair")
 
 
 class RangeRequest(Record, frozen=True, kw_only=True):
-    """Asks the keeper that repairs a partition range to finish. It deletes the request when done.
+    """A request that a partition range's keeper finish its repairs and then delete the request.
 
     The leader also lists `partitions` again, or all of them with `everything`. `slots` are drives
     that lack some of their shards. `blobs` are repaired without a listing, which also works with
@@ -64,7 +64,7 @@ class RangeProgress(Record, frozen=True, kw_only=True):
 
 
 async def post_requests(metastore: Metastore, layout: RangeLayout, request: RangeRequest) -> None:
-    """Send a repair request to every range. Only one for `everything` replaces open requests."""
+    """Ask every partition range for repair. Only a full-repair request replaces pending ones."""
     partitions: dict[int, list[int]] = defaultdict(list)
     blobs: dict[int, list[BlobRef]] = defaultdict(list)
     for partition in request.partitions:
@@ -91,13 +91,13 @@ async def has_open_requests(metastore: Metastore) -> bool:
 async def read_requests(metastore: Metastore, ranges: range) -> dict[int, tuple[int, RangeRequest]]:
     """Return the revision and the content of each open repair request, by range number."""
     return {
-        kv.key[-1]: (kv.mod_revision, _decode_or(kv, RangeRequest(everything=True)))
+        kv.key[-1]: (kv.mod_revision, _decode_or_default(kv, RangeRequest(everything=True)))
         for kv in await _read(metastore, REQUEST_PREFIX, ranges)
     }
 
 
 async def close_requests(metastore: Metastore, revisions: Mapping[int, int]) -> None:
-    """Delete the requests of these ranges, unless one was replaced since its revision."""
+    """Delete these ranges' repair requests, except any rewritten since the given revision."""
     found = {REQUEST_PREFIX + bytes([number]): revision for number, revision in revisions.items()}
     compares = tuple(key_unchanged_condition(key, revision) for key, revision in found.items())
     await metastore.txn(Txn(compares, tuple(DeleteRange(key) for key in found)))
@@ -105,7 +105,7 @@ async def close_requests(metastore: Metastore, revisions: Mapping[int, int]) -> 
 
 async def read_progress(metastore: Metastore, ranges: range) -> dict[int, RangeProgress]:
     return {
-        kv.key[-1]: _decode_or(kv, RangeProgress())
+        kv.key[-1]: _decode_or_default(kv, RangeProgress())
         for kv in await _read(metastore, _PROGRESS_PREFIX, ranges)
     }
 
@@ -124,6 +124,6 @@ async def _read(metastore: Metastore, prefix: bytes, ranges: range) -> tuple[Key
     return (await metastore.range(Range(start, end))).kvs
 
 
-def _decode_or(kv: KeyValue, default: R) -> R:
+def _decode_or_default(kv: KeyValue, default: R) -> R:
     message = "range %d is listed again, because its record is damaged: %s"
     return try_decode(type(default), kv, partial(log.warning, message, kv.key[-1])) or default

@@ -23,7 +23,7 @@ ROSTER_PREFIX = LEADERS + b"ranges/"
 REPAIR = "repair"
 """The name of the job whose leader runs the shard scan."""
 SOLE_KEEPER_TERM = 1
-"""The leadership term of the only keeper of `serve`."""
+"""The fixed leadership term number under `ostraka serve`, which has only one keeper."""
 
 log = logging.getLogger("ostraka.keeper.repair")
 
@@ -48,16 +48,16 @@ class KeeperReport(msgspec.Struct, frozen=True):
 
 
 class Assignment(msgspec.Struct, frozen=True):
-    """A keeper's share of the repair work: it is keeper `index` of `count` during `term`."""
+    """A keeper's share of repair, given by its index among the keepers of one leadership term."""
 
     term: int
-    index: int = 0
-    count: int = 1
+    keeper_index: int = 0
+    keeper_count: int = 1
     is_active: bool = True
-    """False while a keeper of an earlier release leads repair."""
+    """False while a keeper of an earlier release does all the repair work alone."""
 
 
-class _Members(NamedTuple):
+class _KeeperList(NamedTuple):
     keys: list[tuple[bytes, int]]
     """Each keeper's registration key, with the revision at which it was created."""
     is_active: bool
@@ -72,7 +72,7 @@ class Roster(Protocol):
         ...
 
     async def refresh(self) -> Assignment:
-        """Return this keeper's share of repair, with a new term if a keeper has joined or left."""
+        """Return this keeper's share of repair, reassigned if a keeper has joined or left."""
         ...
 
     async def read_reports(self) -> None:
@@ -84,7 +84,7 @@ class Roster(Protocol):
         ...
 
     def resign(self, assignment: Assignment) -> None:
-        """Drop `assignment`, because a node knows a newer leader. `refresh` then makes another."""
+        """Give up a share of repair that a newer leader has taken. `refresh` assigns a new one."""
         ...
 
     async def publish(self, report: KeeperReport) -> None: ...
@@ -122,7 +122,7 @@ class ClusterRoster:
         self._key = ROSTER_PREFIX + name.encode()
         self._report = KeeperReport()
         self._assignment: Assignment | None = None
-        self._members: _Members | None = None
+        self._members: _KeeperList | None = None
         """The list of keepers from which the current assignment was computed."""
         self.others: dict[bytes, KeeperReport] = {}
 
@@ -160,13 +160,13 @@ class ClusterRoster:
     async def _write(self, report: KeeperReport) -> int:
         return await self._leadership.put_leased(self._key, msgspec.json.encode(report))
 
-    async def _read_members(self) -> _Members:
+    async def _read_members(self) -> _KeeperList:
         found, leader = await self._membership.read(
             [Range(ROSTER_PREFIX, prefix_end(ROSTER_PREFIX)), Range(leader_key(REPAIR))]
         )
         self.others = {kv.key: _decode_report(kv.value) for kv in found.kvs if kv.key != self._key}
         leases = {kv.lease for kv in found.kvs}
-        return _Members(
+        return _KeeperList(
             [(kv.key, kv.create_revision) for kv in found.kvs],
             is_active=all(kv.lease in leases for kv in leader.kvs),
         )

@@ -20,7 +20,7 @@ from placement.schemes import Scheme
 from storage_node.interface import MOVE_PRIORITY
 
 NEVER_REPAIRED = 0
-"""The signature of a partition that must be repaired. No computed signature equals it."""
+"""A placeholder for a partition's drive state checksum. It matches none, so it forces a repair."""
 
 
 def schemes_in_use(cluster: ClusterMap) -> list[Scheme]:
@@ -96,12 +96,12 @@ class RepairNeedEstimator:
             if guess.is_correctly_placed(placement.preferred_drives(partition, width)):
                 continue
             if rebuildable_shards(self._view, guess):
-                return max(self._parity_of(width) - len(guess.missing), 0)
+                return max(self._parity_for_width(width) - len(guess.missing), 0)
             if needs_moves(self._view, guess):
                 priority = MOVE_PRIORITY
         return priority
 
-    def _parity_of(self, width: int) -> int:
+    def _parity_for_width(self, width: int) -> int:
         return next((s for s in self._schemes if s.width >= width), self._schemes[-1]).m
 
     def _possible_widths(self, blob: BlobId, partition: Partition, seen: int) -> Sequence[int]:

@@ -38,7 +38,7 @@ class DeletionHeld(ShardRebuildError):
     """An extra copy of a shard was kept, because an operator must first confirm the metadata."""
 
 
-class _Deletion(msgspec.Struct, eq=False):
+class _ShardDeletion(msgspec.Struct, eq=False):
     epoch: Epoch
     location: ShardLocation
     shard: ShardId
@@ -46,7 +46,7 @@ class _Deletion(msgspec.Struct, eq=False):
     """Why the shard was not deleted, or None once it is."""
 
 
-class RangeTerm:
+class RangeLeadership:
     """A period in which this keeper leads some partition ranges and may delete extra shards."""
 
     def __init__(
@@ -61,7 +61,7 @@ class RangeTerm:
         self.assignment = assignment
         self.layout = layout
         self.ranges = (
-            layout.ranges_led_by(assignment.index, assignment.count)
+            layout.ranges_led_by(assignment.keeper_index, assignment.keeper_count)
             if assignment.is_active
             else range(0)
         )
@@ -70,7 +70,7 @@ class RangeTerm:
         self._metastore = metastore
         self._nodes = nodes
         self._may_delete = may_delete
-        self._queued: list[_Deletion] = []
+        self._queued: list[_ShardDeletion] = []
         self._deleting = asyncio.Lock()
 
     async def fence(self) -> dict[str, NodeInterface]:
@@ -89,7 +89,7 @@ class RangeTerm:
 
         Concurrent calls share the checks and the nodes' flushes.
         """
-        deletion = _Deletion(epoch, location, shard)
+        deletion = _ShardDeletion(epoch, location, shard)
         self._queued.append(deletion)
         try:
             async with self._deleting:
@@ -103,12 +103,12 @@ class RangeTerm:
             kind = DeletionHeld if deletion.refusal == _DELETION_HELD_MESSAGE else ShardRebuildError
             raise kind(f"a surplus shard was not deleted: {deletion.refusal}")
 
-    async def _delete_batch(self, batch: list[_Deletion]) -> None:
+    async def _delete_batch(self, batch: list[_ShardDeletion]) -> None:
         try:
             refusal, epoch = await self._why_deletion_is_refused(), await self._current_epoch()
         except MetastoreUnavailable as error:
             refusal, epoch = str(error), None
-        by_node: dict[str, list[_Deletion]] = {}
+        by_node: dict[str, list[_ShardDeletion]] = {}
         for deletion in batch:
             if refusal is not None or not self._is_map_current(deletion.epoch, epoch):
                 deletion.refusal = refusal or "the cluster map has changed"
@@ -131,7 +131,7 @@ class RangeTerm:
     def _is_map_current(used: Epoch, current: Epoch | None) -> bool:
         return used == current
 
-    async def _delete_on_node(self, name: str, deletions: list[_Deletion]) -> None:
+    async def _delete_on_node(self, name: str, deletions: list[_ShardDeletion]) -> None:
         refusal = None
         try:
             if (node := self._nodes.get(name)) is None:

@@ -46,7 +46,9 @@ def access_request(
 
 def identity(effect: str, action: str = "*") -> Policy:
     statement = {"Effect": effect, "Action": action, "Resource": "*"}
-    return iam.read_identity_policy(json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+    return iam.parse_identity_policy(
+        json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+    )
 
 
 def trust(effect: str, *principals: str) -> Policy:
@@ -55,7 +57,7 @@ def trust(effect: str, *principals: str) -> Policy:
         "Principal": {"AWS": list(principals)},
         "Action": "sts:AssumeRole",
     }
-    return iam.read_trust_policy(json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+    return iam.parse_trust_policy(json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
 
 
 @pytest.mark.parametrize(
@@ -123,7 +125,7 @@ def test_provider_is_allowed_only_by_arn_but_denied_by_wildcard() -> None:
     )
     for statements, expected in (([allowed], True), ([allowed, denied], False)):
         document = json.dumps({"Version": "2012-10-17", "Statement": statements})
-        trusted = iam.read_trust_policy(document)
+        trusted = iam.parse_trust_policy(document)
         assert is_caller_trusted_directly(trusted, access_request(caller)) is expected
 
 
@@ -139,7 +141,7 @@ def test_provider_is_allowed_only_by_arn_but_denied_by_wildcard() -> None:
 def test_invalid_trust_policies_are_rejected(change: dict[str, Any]) -> None:
     statement = {"Effect": "Allow", "Principal": {"AWS": "*"}, "Action": "sts:AssumeRole"} | change
     with pytest.raises(IamError) as raised:
-        iam.read_trust_policy(json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+        iam.parse_trust_policy(json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
     assert raised.value.code is IamErrorCode.MALFORMED_POLICY
 
 

@@ -171,7 +171,7 @@ async def test_corrupt_shards_are_skipped_and_reported(size: int, tmp_path: Path
         node = f.nodes["n0"]
         (holder,) = [d for d in node.drives.values() if shard in d.shards]
         holder.flip(shard, 100)
-        assert f.store.read_now(stored.ref) is None
+        assert f.store.try_read_sync(stored.ref) is None
         assert await f.read(stored) == data
         await asyncio.sleep(0)
         assert node.reported == [*node.forgotten] == [(holder.drive_id, shard)]

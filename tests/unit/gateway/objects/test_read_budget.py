@@ -13,7 +13,7 @@ from gateway.objects.encrypted import BlobCipher
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.range_reads import BlobRange
 from gateway.objects.reader import STEP_SIZE_BYTES, BlobReader
-from gateway.s3.message import OfferedGroup
+from gateway.s3.message import DeclinableBuffers
 from placement.buffer import Buffer
 from placement.schemes import Scheme
 from tests.support.doubles.object_store import STRIPE, Fixture, one_node, running, three_nodes
@@ -32,8 +32,8 @@ async def open_read(f: Fixture, wanted: BlobRange) -> Groups:
 
 async def take(groups: Groups, size_bytes: int = len(DATA)) -> bytes:
     """Take up to `size_bytes` of the next group, and decline the rest."""
-    group = await anext(groups, OfferedGroup())
-    assert isinstance(group, OfferedGroup)
+    group = await anext(groups, DeclinableBuffers())
+    assert isinstance(group, DeclinableBuffers)
     data = b"".join(group)
     group.decline(max(len(data) - size_bytes, 0))
     return data[:size_bytes]

@@ -32,7 +32,7 @@ async def test_newest_first_counts_each_change_once_and_ends_at_expired_changes(
         await store.settle()
     for name in "ab":  # These changes stay pending.
         await delete(store, name)
-    service = changes.ChangeService(store.metadata, store.clock)
+    service = changes.ChangeFeedService(store.metadata, store.clock)
 
     async def read(cursor, prefix=b""):
         page = await service.activity("bucket", ChangeFilter(prefix), cursor, 60, newest_first=True)
@@ -55,6 +55,6 @@ async def test_burst_has_the_time_of_its_first_loss():
     for change in (put, delete, put, put):
         await change(store, "a")
         await store.settle(2)
-    service = changes.ChangeService(store.metadata, store.clock)
+    service = changes.ChangeFeedService(store.metadata, store.clock)
     slots = (await service.activity("bucket", ChangeFilter(), None, 1)).slots
     assert [burst.first_loss_us for burst in find_bursts(slots)] == [slots[1].first_us]

@@ -55,7 +55,7 @@ def test_healthy_store_has_no_findings() -> None:
             "etcd member m2 is down",
         ),
         (cluster_inputs(clock_offsets={"m1": 0, "m2": 7200, "m3": 0}), "clocks", "m2 differs"),
-        ({"clock_is_kept": False}, "clocks", "start chrony"),
+        ({"is_clock_synced": False}, "clocks", "start chrony"),
         ({"clocks": {"m2": -3.0, "m1": 0.2}}, "clocks", "the clock of m2 is 3.0 s behind"),
         ({"etcd_version": "3.5.9"}, "etcd", "etcd 3.5.9 may"),
         (cluster_inputs(metadata=ObservedEtcdState(is_full=True)), "etcd", "etcd is full"),

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
-from ops.admin.api.root_keys import RememberedRootKeys
+from ops.admin.api.root_keys import RootKeyCache
 from ops.admin.backend import database as observer_module
 from ops.admin.backend.database import DatabaseObserver
 from ops.admin.doctor import DoctorInputs, applicable_checks, run_checks
@@ -184,7 +184,7 @@ async def test_a_remembered_root_key_counts_only_while_the_records_do_not_respon
     clients: Any = SimpleNamespace(
         metadata=metadata, uses_single_metastore=True, member=object(), clock=SystemClock()
     )
-    keys = RememberedRootKeys(clients)
+    keys = RootKeyCache(clients)
     await asyncio.sleep(0.01)
     clients.uses_single_metastore = False  # the records have just moved
     identity.return_value = None  # the key was deleted

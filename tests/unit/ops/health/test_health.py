@@ -41,7 +41,7 @@ from ops.health.result import Tolerance
 from ops.health.text import headline_of
 from ops.keeper.job_status import JobStatuses
 from ops.keeper.repair.drive_last_seen import LastSeenDrive
-from ops.keeper.repair.node_runs import NodeRuns
+from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.runtime.documentation import page_path
 from ops.text.language import languages, set_language
 from placement.failure_margins import margins_of, worst_case_margins
@@ -256,7 +256,7 @@ def test_a_running_node_is_not_blamed_for_a_drive_that_it_no_longer_has():
     clients.member.view.drives = {drive.drive_id: drive for drive in inputs.map.drives[:6]}
     clients.live_nodes = {n: Mock(reports=AsyncMock(return_value=nodes[n])) for n in nodes}
     reports = asyncio.run(cluster_drive_reports(clients))
-    inputs = replace(inputs, reports=reports, node_runs=NodeRuns(dict.fromkeys(nodes, b"1")))
+    inputs = replace(inputs, reports=reports, node_runs=NodeProcessIds(dict.fromkeys(nodes, b"1")))
     assert "m3:9100 is running" in problem_of(inputs, "drive_not_found").message
     assert "drive out" in commands(inputs)[0]
 
@@ -266,7 +266,7 @@ def test_an_offline_node_may_be_a_network_fault():
     assert commands(cluster("uu uu nn")) == [], "four drives cannot hold 4+2"
     assert "add another machine" in problem_of(cluster("uu uu nn"), "machine_needed").message
     assert "drive out" in commands(cluster("uu uu uu nn"))[0]
-    registered = cluster("uu uu uu nn", node_runs=NodeRuns({"m4:9100": b"1"}))
+    registered = cluster("uu uu uu nn", node_runs=NodeProcessIds({"m4:9100": b"1"}))
     assert "firewall" in problem_of(registered, "node_unreachable").message
     assert commands(registered) == []
 

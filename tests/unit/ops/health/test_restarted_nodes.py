@@ -5,14 +5,14 @@ from dataclasses import replace
 from ops.health.assess import assess
 from ops.health.keeper_findings import KeeperFindings
 from ops.health.metrics import health_metric_families
-from ops.keeper.repair.node_runs import NodeRuns
+from ops.keeper.repair.node_runs import NodeProcessIds
 from tests.support.doubles.health_inputs import cluster, drive_id
 
 SCANNED = {f"m{number}:9100": b"old" for number in range(1, 7)}
 
 
 def restarted(layout, *machines, **more):
-    runs = NodeRuns(SCANNED | {f"{name}:9100": b"new" for name in machines})
+    runs = NodeProcessIds(SCANNED | {f"{name}:9100": b"new" for name in machines})
     return cluster(layout, keeper=KeeperFindings(scanned_runs=SCANNED), node_runs=runs, **more)
 
 

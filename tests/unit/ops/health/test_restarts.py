@@ -8,8 +8,8 @@ import pytest
 from ops.health.restarts import (
     NodeTraffic,
     RestartInputs,
-    why_node_is_unsettled,
     why_node_must_not_stop,
+    why_restart_must_wait,
 )
 from ops.keeper.job_status import RepairStatus
 from placement.membership.records import DriveRecord, NodeRecord
@@ -58,7 +58,7 @@ def name(inputs, number):
 
 def verdicts(inputs, number=0):
     node = name(inputs, number)
-    return why_node_is_unsettled(inputs, node), why_node_must_not_stop(inputs, node)
+    return why_restart_must_wait(inputs, node), why_node_must_not_stop(inputs, node)
 
 
 def with_last_node_restarted(inputs):
@@ -127,4 +127,4 @@ def test_node_with_the_failed_drive_may_stop_but_holds_the_others_back():
 def test_node_without_data_never_waits():
     inputs = replace(settled(THREE, failed={0, 1, 2, 3}), repair=None)
     assert why_node_must_not_stop(inputs, name(inputs, 0)) == ""
-    assert why_node_must_not_stop(inputs, "new") == why_node_is_unsettled(inputs, "new") == ""
+    assert why_node_must_not_stop(inputs, "new") == why_restart_must_wait(inputs, "new") == ""

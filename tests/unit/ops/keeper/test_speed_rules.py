@@ -14,7 +14,7 @@ from ops.keeper.speeds.rules import (
     ROUNDS_UNTIL_SLOW,
     Verdicts,
     do_most_nodes_seem_slow,
-    evaluate_round,
+    evaluate_probes,
     summarize_activity,
 )
 from placement.cluster_map import ClusterMap, MapDrive
@@ -30,7 +30,7 @@ BLOBS = [BlobId(bytes([first]) * 16) for first in range(0, 256, 4)]
 def find_slow(rounds, limits=NODE_LIMITS):
     verdicts = Verdicts[int]()
     for seconds in rounds:
-        verdicts = evaluate_round(verdicts, dict(enumerate(seconds)), limits)
+        verdicts = evaluate_probes(verdicts, dict(enumerate(seconds)), limits)
     return verdicts.slow
 
 

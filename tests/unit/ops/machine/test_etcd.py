@@ -209,7 +209,7 @@ def test_leave_retries_until_its_member_is_removed_and_keeps_other_endpoints(
         view = SimpleNamespace(nodes={"m1:9100": SimpleNamespace(host="m1")})
         clients: Any = SimpleNamespace(clock=SystemClock(), member=SimpleNamespace(view=view))
         settings = MachineSettings(name="m2", address="10.0.0.2", drives=[])
-        await leaving._hand_over_member(clients, store, own, directory, settings, print)
+        await leaving._hand_over_etcd(clients, store, own, directory, settings, print)
         assert (await read_machines(store))["m2"].leaving
 
     directory = MachineDirectory(tmp_path)

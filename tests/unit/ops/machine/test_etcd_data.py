@@ -146,15 +146,15 @@ def test_machine_waits_for_the_etcd_disk_to_be_mounted(
     store: Any = Store(SystemClock())
     here = agent.Agent(directory, settings, StateFile(directory), store, store, b"")
     put_etcd_data(directory, "all keys")
-    assert not asyncio.run(here._reconcile_member(own, {"m1": own}))
+    assert not asyncio.run(here._reconcile_etcd_member(own, {"m1": own}))
     shutil.rmtree(directory.etcd_data / "member")
     monkeypatch.setattr(machine_folder, "find_missing_mount", lambda _: "/etcd")
     with pytest.raises(OperationFailed, match="/etcd is not mounted"):
-        asyncio.run(here._reconcile_member(own, {"m1": own}))
+        asyncio.run(here._reconcile_etcd_member(own, {"m1": own}))
     assert "etcd" not in Machine(directory, settings)._wanted_programs()
     assert "/etcd is not mounted" in capsys.readouterr().err
     assert not changes
     monkeypatch.setattr(machine_folder, "find_missing_mount", lambda _: None)
-    assert asyncio.run(here._reconcile_member(own, {"m1": own}))
+    assert asyncio.run(here._reconcile_etcd_member(own, {"m1": own}))
     assert changes == ["remove 1", "add https://127.0.0.1:9105"]
     assert here._can_run_etcd_member()  # the new member, which has not run yet

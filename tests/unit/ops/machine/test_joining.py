@@ -19,7 +19,7 @@ from gateway.metadata.records import encode as encode_record
 from ops.machine import agent, certificates, tokens
 from ops.machine.directory import MachineDirectory, MachineSettings, StateFile
 from ops.machine.joining import JoinDeferred, JoinRequest, JoinResponse, JoinServer, request_join
-from ops.machine.set_up import new_token, refresh_members
+from ops.machine.set_up import new_token, refresh_etcd_members
 from ops.machine.tokens import JoinToken, TokenRejected
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import OutcomeUnknown
@@ -94,7 +94,7 @@ def test_machine_with_an_outdated_member_list_updates_it_from_a_token(
         door = JoinServer(directory, SystemClock(), admit)
         await door.open("127.0.0.1", settings.internal_port("join"))
         try:
-            await asyncio.to_thread(refresh_members, away, known, token, messages.append)
+            await asyncio.to_thread(refresh_etcd_members, away, known, token, messages.append)
         finally:
             await door.close()
         return away.endpoints.read_text().split()
@@ -266,7 +266,7 @@ async def test_restart_cancels_an_interrupted_leave(
     async def is_leaving(here: agent.Agent) -> bool:
         leaving = encode(msgspec.structs.replace(record, leaving=True))
         await metastore.txn(Txn((), (Put(key, leaving),)))
-        for job in ("_reconcile_member", "_reconcile_drives", "_announce_ready"):
+        for job in ("_reconcile_etcd_member", "_reconcile_drives", "_announce_ready"):
             monkeypatch.setattr(here, job, nothing)
         await here._reconcile()
         return (await read_machines(metastore))["m1"].leaving
@@ -304,10 +304,10 @@ async def test_drives_are_placed_while_etcd_rejects_a_member(
     )
     await metastore.txn(Txn((), puts))
     here = agent.Agent(directory, settings, StateFile(directory), metastore, metastore, b"")
-    monkeypatch.setattr(here, "_reconcile_member", refused)
+    monkeypatch.setattr(here, "_reconcile_etcd_member", refused)
     with pytest.raises(OutcomeUnknown):
         await here._reconcile()
     assert directory.state().mapped
-    monkeypatch.setattr(here, "_reconcile_member", fine)
+    monkeypatch.setattr(here, "_reconcile_etcd_member", fine)
     monkeypatch.setattr(agent, "find_ready_url", ready)
     assert not await here._reconcile()  # although a drive is missing, which can last for days

@@ -11,7 +11,7 @@ from ops.machine.directory import EtcdBootstrap, MachineDirectory, MachineSettin
 from ops.machine.etcd.membership import initial_cluster_option
 from ops.machine.leaving import DrainProgress
 from ops.machine.moving import (
-    MemberChange,
+    PeerUrlChange,
     parse_peers,
     plan_member_changes,
     prepare_address_change,
@@ -37,8 +37,8 @@ def test_unfinished_moves_remember_every_former_address():
 def test_a_member_that_holds_the_new_url_is_moved_out_of_the_way_first():
     members = [member(1, "m1", 1), member(2, "m2", 2), member(3, "m3", 3)]
     parked, own = plan_member_changes(MOVED, members)
-    assert parked == MemberChange(2, "https://2.moved.invalid:1")
-    assert own == MemberChange(1, "https://10.0.0.2:9105")
+    assert parked == PeerUrlChange(2, "https://2.moved.invalid:1")
+    assert own == PeerUrlChange(1, "https://10.0.0.2:9105")
     assert plan_member_changes(MOVED, [member(1, "m1", 2), member(2, "m2", 1)]) == []
 
 

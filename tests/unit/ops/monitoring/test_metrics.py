@@ -12,7 +12,7 @@ from ops.health.result import Health, State, Tolerance
 from ops.monitoring.drive_counts import CommitTotals
 from ops.monitoring.metrics import CommitCounts, DriveCounts, StoreCounts, render_store_metrics
 from ops.monitoring.process_counters import MonotonicCounters, RequestTotals
-from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessWatch
+from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessMonitor
 from placement.ids import DriveId
 from storage_node.interface import DriveCondition, DriveReport
 
@@ -120,7 +120,7 @@ def test_the_exposition_is_parsed_and_its_labels_are_closed_sets() -> None:
         drives=(report,),
         drive_counts=(DriveCounts("/d1", {"put": 4.0}, {"put": 0.5}, {"put": 400.0}),),
         commits=(CommitCounts("metadata", 2, 8, 0.25), CommitCounts("shards", 1, 3, 0.5)),
-        processes=(ProcessWatch("storage").counts(), ProcessWatch("worker-0").counts()),
+        processes=(ProcessMonitor("storage").counts(), ProcessMonitor("worker-0").counts()),
     )
     samples = {
         (sample.name, *sorted(sample.labels.items())): sample.value
@@ -142,7 +142,7 @@ def test_the_exposition_is_parsed_and_its_labels_are_closed_sets() -> None:
 async def test_event_loop_lag_is_the_recent_maximum(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ops.runtime.process_metrics.LAG_SAMPLE_SECONDS", 0.02)
     monkeypatch.setattr("ops.runtime.process_metrics.LAG_WINDOW_SAMPLES", 5)
-    watch = ProcessWatch("test").start()
+    watch = ProcessMonitor("test").start()
     await asyncio.sleep(0.03)
     time.sleep(0.15)  # noqa: ASYNC251 - blocks the loop on purpose
     await asyncio.sleep(0.03)

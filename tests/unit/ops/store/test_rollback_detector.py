@@ -17,7 +17,7 @@ from ops.rebuild.restore import (
 )
 from ops.store import drive_rest, rollback_detector
 from ops.store.metadata_age import hold_deletion, read_metadata_state
-from ops.store.rollback_detector import DriveLineageRecord, DriveLineages, RollbackDetector
+from ops.store.rollback_detector import DriveLineageRecord, RollbackDetector, RollbackStamps
 from placement.membership.records import join_cluster
 from placement.metastore.ancestry import Stamp
 from placement.metastore.interface import DeleteRange, Put, Txn
@@ -44,7 +44,7 @@ class Rig:
 
     def __init__(self, path):
         self.store, self.path, self.drive = MemoryMetastore(SystemClock()), path, drive_in(path)
-        self.key = keys.drive_lineage(self.drive)
+        self.key = keys.drive_lineage_key(self.drive)
 
     async def write(self, *operations):
         await self.store.txn(Txn((), operations))
@@ -115,7 +115,7 @@ async def test_a_long_absence_is_no_fork(rig: Rig):
 
 async def test_a_confirmation_covers_a_running_node(rig: Rig):
     (backup,) = await rig.store.get_many([rig.key])
-    node = DriveLineages(rig.store, CLUSTER_ID, SystemRandomness())
+    node = RollbackStamps(rig.store, CLUSTER_ID, SystemRandomness())
     node.on_drives[rig.drive] = ()
     await node.compare([rig.drive], stamps=True)
     assert backup is not None

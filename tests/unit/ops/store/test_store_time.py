@@ -6,7 +6,7 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.records import decode
-from ops.health.system_rules import time_problems
+from ops.health.system_rules import clock_jump_problems
 from ops.store.time import rules
 from ops.store.time.clock import StoreClock
 from placement.errors import MetastoreFull, PeerUnavailable
@@ -42,7 +42,7 @@ class Store(Rig):
         return (clock.now_ms() - true_ms) // 1000, (clock.confirmed_ms() - true_ms) // 1000
 
     def problems(self) -> list[str]:
-        return [problem.code for problem in time_problems(self.keeper.state)]
+        return [problem.code for problem in clock_jump_problems(self.keeper.state)]
 
 
 def booted(scenario):
@@ -236,7 +236,7 @@ def test_first_stored_form_stays_readable():
     assert decode(rules.StoreTime, stored) == rules.StoreTime(
         boot_id="b", uptime_ns=1, time_ns=2, steady_since_ns=3, sequence=4, unconfirmed_ns=5,
         confirming_ns=6, confirmation_wait_ns=7, jump_ns=8, jump_wait_ns=9, boot_grace_ns=10,
-        ended_jump_ns=11, jump_ended_at_ns=12, steps=(rules.ForwardStep(13, 14, 15),),
+        ended_jump_ns=11, jump_ended_at_ns=12, steps=(rules.ForwardClockStep(13, 14, 15),),
     )  # fmt: skip
 
 

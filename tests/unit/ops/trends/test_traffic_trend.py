@@ -38,7 +38,7 @@ class Gateway:
         operation.sent_bytes += requests * 10
         for _ in range(requests):
             operation.latency.observe(0.004)
-        await self.log.take()
+        await self.log.poll_counts()
         await self.log.write()
 
 
@@ -63,7 +63,7 @@ async def test_all_gateways_count_into_the_same_slots() -> None:
 async def test_old_slots_are_deleted_even_after_a_wrong_clock() -> None:
     memory = MemoryMetastore(clock := FakeClock(BEGAN, on_sleep="yield"))
     gateway = Gateway(FaultyMetastore(memory, 1), clock)
-    await gateway.log.take()
+    await gateway.log.poll_counts()
     far = BEGAN * 2 // HOUR.slot_seconds
     await memory.txn(Txn((), (Put(keys.traffic_slot_key(HOUR.letter, far), encode(Traffic())),)))
     for _ in range(HOUR.slots + 20):
@@ -79,7 +79,7 @@ async def test_unwritten_counts_are_retried_in_their_original_slot() -> None:
     memory = MemoryMetastore(clock := FakeClock(BEGAN, on_sleep="yield"))
     metastore = FaultyMetastore(memory, 1)
     gateway = Gateway(metastore, clock)
-    await gateway.log.take()
+    await gateway.log.poll_counts()
     metastore.unreachable = True
     for _ in range(2):
         clock.seconds += HOUR.slot_seconds

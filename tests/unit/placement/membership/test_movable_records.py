@@ -10,8 +10,8 @@ import pytest
 
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.membership import movable_records
-from placement.membership.location import LOCATION_TTL_SECONDS, LocationRecord, MovePhase
-from placement.membership.movable_records import MovableRecords
+from placement.membership.location import LOCATION_TTL_SECONDS, MetadataMoveRecord, MovePhase
+from placement.membership.movable_records import MovableMetadata
 from placement.membership.records import METADATA_LOCATION_KEY, encode
 from placement.metastore.interface import KeyValue, Put, Txn, TxnResult, exists
 from placement.runtime.clock import SystemClock
@@ -52,11 +52,11 @@ class Rig:
         self.etcd, self.database = FreezingEtcd(SystemClock()), MemoryMetastore(SystemClock())
         self.records = self.new_client()
 
-    def new_client(self) -> MovableRecords:
-        return MovableRecords(self.etcd, lambda: self.database, self.clock)  # type: ignore[arg-type,return-value]
+    def new_client(self) -> MovableMetadata:
+        return MovableMetadata(self.etcd, lambda: self.database, self.clock)  # type: ignore[arg-type,return-value]
 
     async def enter(self, phase: MovePhase, switch_revision: int = 0) -> int:
-        record = LocationRecord(phase=phase, move_id=b"1", switch_revision=switch_revision)
+        record = MetadataMoveRecord(phase=phase, move_id=b"1", switch_revision=switch_revision)
         return (await self.etcd.txn(put(encode(record), METADATA_LOCATION_KEY))).revision
 
     async def move(self) -> None:

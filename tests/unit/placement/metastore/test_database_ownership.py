@@ -9,12 +9,12 @@ import pytest
 from placement.metastore.postgres.database import LogHead, LogPosition, Snapshot
 from placement.metastore.postgres.ownership import (
     DatabaseInUse,
-    mark_as_elected,
+    add_elected_flag,
     require_no_other_writer,
 )
 from tests.sim.loop import Process, VirtualLoop
 
-ELECTED, CUT_OFF = mark_as_elected(7), 7
+ELECTED, CUT_OFF = add_elected_flag(7), 7
 
 
 def seconds_waited(token, *, until, is_known, witness=None, skew_seconds=0):

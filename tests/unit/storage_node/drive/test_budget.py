@@ -12,7 +12,7 @@ from storage_node.drive.budget.turn_queue import (
     NO_POSITION,
     OLDEST_TURN_INTERVAL,
     ROUTINE_TURN_INTERVAL,
-    TurnQueue,
+    DiskWorkQueue,
 )
 from storage_node.drive.budget.turns import STEP_CPU_SECONDS, NodeBudget
 from storage_node.interface import MOVE_PRIORITY, ROUTINE_PRIORITY
@@ -167,7 +167,7 @@ def test_failed_drive_releases_the_steps_behind_a_hung_one() -> None:
 
 
 def test_turns_follow_priority_and_then_disk_order() -> None:
-    queue: TurnQueue[str] = TurnQueue()
+    queue: DiskWorkQueue[str] = DiskWorkQueue()
     queue.add("routine", ROUTINE_PRIORITY, (1, 0))
     queue.add("move", MOVE_PRIORITY, (1, 0))
     queue.add("file", 1, NO_POSITION)
@@ -181,7 +181,7 @@ def test_turns_follow_priority_and_then_disk_order() -> None:
 
 
 def test_endless_urgent_work_starves_nothing() -> None:
-    queue: TurnQueue[int] = TurnQueue()
+    queue: DiskWorkQueue[int] = DiskWorkQueue()
     for priority in (MOVE_PRIORITY, *[ROUTINE_PRIORITY] * 10):
         queue.add(priority, priority, NO_POSITION)
     served = []

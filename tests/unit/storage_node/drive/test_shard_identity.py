@@ -118,7 +118,7 @@ async def test_a_deleted_file_is_not_served_from_its_open_descriptor(tmp_path: P
         blob, _ = await commit_files(node, drives)
         read = GetShardRequest(drives[0], ShardId(blob, 0), 0, 200_008)
         assert not isinstance(await node.read_shard(read), ShardOutcome)
-        Path(shard_file_path(node._drives[drives[0]].root, read.shard)).unlink()
+        OsFileLayer().unlink(shard_file_path(node._drives[drives[0]].root, read.shard))
         assert node.try_find_cached(read) is None
         assert node.try_get_cached(read) is None
         assert await node.read_shard(read) in (ShardOutcome.MISSING, ShardOutcome.DAMAGED)

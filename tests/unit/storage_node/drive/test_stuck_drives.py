@@ -251,7 +251,7 @@ async def test_stuck_drive_does_not_block_compaction_of_other_drives(
         return False
 
     async with faulty_node(tmp_path) as (node, _, _):
-        monkeypatch.setattr(drive_supervisor, "compact_one", compact)
+        monkeypatch.setattr(drive_supervisor, "compact_one_segment", compact)
         first, second, _ = node._supervisor.drives.values()
         for place in node._supervisor._drive_slots:
             place.capacity_bytes, place.free_bytes = 1 << 40, 1 << 30

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from gateway.domain.identity.iam import IamError, read_identity_policy, read_trust_policy
+from gateway.domain.identity.iam import IamError, parse_identity_policy, parse_trust_policy
 from gateway.domain.policy.applicability import (
     ACTION_WITHOUT_RESOURCE_MESSAGE,
     CONDITION_WITHOUT_ACTION_MESSAGE,
@@ -196,7 +196,7 @@ OF_IDENTITIES = [
 @pytest.mark.parametrize(("document", "message"), OF_IDENTITIES)
 def test_invalid_identity_policy_is_rejected_with_iam_message(document: str, message: str) -> None:
     with pytest.raises(IamError) as caught:
-        read_identity_policy(document)
+        parse_identity_policy(document)
     assert caught.value.message == message
 
 
@@ -219,8 +219,8 @@ def test_trust_policy_requires_principals_and_sts_actions(
     trust = {"Action": "sts:AssumeRole", "Principal": {"AWS": "111122223333"}, "Resource": None}
     document = identity(**(trust | changes))
     if message is None:
-        read_trust_policy(document)
+        parse_trust_policy(document)
         return
     with pytest.raises(IamError) as caught:
-        read_trust_policy(document)
+        parse_trust_policy(document)
     assert caught.value.message == message

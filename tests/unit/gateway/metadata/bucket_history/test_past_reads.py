@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 from msgspec.structs import replace
 
 from gateway.domain.listing import ListingQuery, common_prefix, list_keys
-from gateway.metadata.bucket_history.last_records import find_last_records
+from gateway.metadata.bucket_history.last_records import find_latest_metadata
 from gateway.metadata.bucket_history.past_states import PastReader
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.history_format import history_keys
@@ -36,7 +36,7 @@ async def test_last_records_are_found_among_many_states() -> None:
         ]
         await write(rig, states)
         counted = AsyncMock(wraps=rig.memory)
-        found = await find_last_records(counted, ObjectEntry(states[0].key, first, 1))
+        found = await find_latest_metadata(counted, ObjectEntry(states[0].key, first, 1))
         assert [each.record for each in found] == [records[count - 1], records[-1]], count
         assert counted.range.await_count < (8 if count < 32 else 200), count
 

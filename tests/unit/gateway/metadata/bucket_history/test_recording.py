@@ -101,7 +101,7 @@ async def sequence(rig: Rig, entry: BucketEntry) -> None:
         rig,
         (
             Put(head_key, encode(head)),
-            Put(history_keys.page_key(entry.bucket_id, head.next_number), encode(page)),
+            Put(history_keys.change_page_key(entry.bucket_id, head.next_number), encode(page)),
             DeleteRange(keys.PENDING_CHANGES, prefix_end(keys.PENDING_CHANGES)),
         ),
     )

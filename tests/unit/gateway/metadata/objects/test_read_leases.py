@@ -13,7 +13,7 @@ from gateway.metadata.objects.read_leases import (
     REGISTER_AFTER_SECONDS,
     LongReads,
 )
-from gateway.metadata.transactions.blob_groups import garbage_write
+from gateway.metadata.transactions.blob_groups import queue_garbage_put
 from gateway.objects.reader import BlobStream
 from gateway.s3.message import ResponseStream
 from ops.keeper.gc.garbage import GRACE_SECONDS
@@ -49,7 +49,7 @@ class ReaderHarness(CollectorHarness):
         self.clock.seconds += seconds
         await self.reads._sync_long_read_keys()
         found = await self.metastore.range(Range(keys.LONG_READS, prefix_end(keys.LONG_READS)))
-        return [keys.group_of_long_read(kv.key) for kv in found.kvs]
+        return [keys.group_of_long_read_key(kv.key) for kv in found.kvs]
 
     async def close(self) -> None:
         await self.reads.close()
@@ -64,7 +64,7 @@ async def test_garbage_collection_waits_for_readers_and_reports_held_data() -> N
     harness = ReaderHarness()
     stream = await harness.begin()
     assert not isinstance(stream, bytes)
-    await harness.metastore.txn(Txn((), (garbage_write(RECORD_KEY, RECORD, 0),)))
+    await harness.metastore.txn(Txn((), (queue_garbage_put(RECORD_KEY, RECORD, 0),)))
     await harness.garbage.work()
     assert await harness.round(REGISTER_AFTER_SECONDS) == [GROUP]
     for _ in range(3):

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from gateway.metadata.objects.read_leases import ProtectedStream
+from gateway.metadata.objects.read_leases import GcProtectedStream
 from gateway.operations.objects import ranges
 from tests.support.doubles.object_service import Service, bytes_of, service
 
@@ -28,4 +28,4 @@ async def test_range_within_one_stripe_is_protected_because_it_may_be_read_again
     service: Service,
 ) -> None:
     await service.put("key", bytes(1 << 20))
-    assert isinstance((await service.get("key", range="bytes=0-49999")).body, ProtectedStream)
+    assert isinstance((await service.get("key", range="bytes=0-49999")).body, GcProtectedStream)

@@ -7,13 +7,13 @@ from unittest.mock import AsyncMock, Mock
 import httpx
 
 from ops.admin.api.app import build_health_app
-from ops.admin.api.probes import DeferredApplication
+from ops.admin.api.probes import LazyAdminApplication
 
 FULL = build_health_app(AsyncMock(return_value=""), AsyncMock(return_value=b"metrics"))
 
 
 def client_of(build, why_unready=""):
-    app = DeferredApplication(AsyncMock(return_value=why_unready), build)
+    app = LazyAdminApplication(AsyncMock(return_value=why_unready), build)
     return httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://admin")
 
 

@@ -203,7 +203,7 @@ async def test_only_a_named_snapshot_keeps_a_deleted_bucket_beyond_its_time(has_
         await store.snapshot("kept")
     await store.remove("a")
     await store.settle(2 * DAY)
-    await store.rewinder().forget_old_rewinds()
+    await store.rewinder().delete_old_rewinds()
     await store.settle()
     if has_named_snapshot:
         await store.undelete()

@@ -20,7 +20,7 @@ from gateway.metadata.history_format.rewind_records import (
 from gateway.metadata.limit_records import GarbageCountRecord
 from gateway.metadata.records import RecordError, encode
 from gateway.metadata.snapshots import MetadataRebuiltRecord
-from ops.admin.bucket_history.changes import ChangeService
+from ops.admin.bucket_history.changes import ChangeFeedService
 from ops.admin.bucket_history.settings import BucketHistoryService
 from ops.keeper.bucket_history import bucket_expiry, sequencer
 from ops.keeper.bucket_history.job import BucketHistoryJob
@@ -291,7 +291,9 @@ async def test_history_expires_by_the_confirmed_time(rig):
             "bucket"
         )
         assert (view.earliest_us == rig.entry.record.history.started_us) == is_kept
-        page = await ChangeService(rig.metadata, clock).activity("bucket", ChangeFilter(), None, 60)
+        page = await ChangeFeedService(rig.metadata, clock).activity(
+            "bucket", ChangeFilter(), None, 60
+        )
         assert bool(page.slots) == is_kept
         await clock.confirm()
 

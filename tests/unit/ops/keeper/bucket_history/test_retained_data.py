@@ -12,7 +12,7 @@ from ops.admin import lost_objects
 from ops.admin.lost_objects import LostObjectFinder
 from ops.keeper.gc.garbage import GRACE_SECONDS as GARBAGE_SECONDS
 from ops.keeper.gc.garbage import GarbageCollector
-from ops.keeper.gc.orphan_candidates import CandidateFilter
+from ops.keeper.gc.orphan_candidates import OrphanPrefilter
 from ops.keeper.repair.shard_scan import locate_blobs, scan_blob_pages
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
 from storage_node.formats.shard import decode_envelope
@@ -66,7 +66,7 @@ async def test_the_sweep_does_not_suspect_retained_objects() -> None:
     shards = cluster.node.drives[DRIVES[0]].shards.values()
     envelopes = [decode_envelope(envelope) for _, envelope in shards]
     assert len(envelopes) == OBJECTS
-    assert not await CandidateFilter(cluster.metastore, None, ()).keep_candidates(envelopes)
+    assert not await OrphanPrefilter(cluster.metastore, None, ()).possible_orphans(envelopes)
 
 
 async def test_a_damaged_retained_record_is_restored_from_its_shards() -> None:

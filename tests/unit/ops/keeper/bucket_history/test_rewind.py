@@ -17,7 +17,7 @@ from gateway.metadata import keys
 from gateway.metadata.bucket_history import changes
 from gateway.metadata.buckets.notifications import pack_notifications
 from gateway.metadata.buckets.replication import ReplicationTask, pack_replication
-from gateway.metadata.history_format.history_records import PURGED, decode_retained
+from gateway.metadata.history_format.history_records import PURGED, decode_past_object
 from gateway.metadata.limit_changes import set_bucket_quota
 from gateway.metadata.objects.event_queue import EventRecord
 from gateway.metadata.records import ObjectRecord, decode, encode
@@ -168,7 +168,7 @@ class Store(HistoryRig):
         """Drop the history, as expiry does, and check that exactly the unused blobs are freed."""
         for family in keys.HISTORY_RECORD_PREFIXES:
             for kv in await self.under(family):
-                entry = decode_retained(kv)
+                entry = decode_past_object(kv)
                 writes: list[Operation] = [DeleteRange(kv.key)]
                 if entry is not None and not entry.record.delete_marker:
                     writes += blob_groups.release_blob_group_writes(kv.key, entry.record, 1)
@@ -565,10 +565,10 @@ async def test_old_rewinds_are_forgotten_with_their_snapshots(monkeypatch):
     history, entry = store.metadata.bucket_history, await store.metadata.bucket("bucket", OWNER)
     await history.create_snapshot("bucket", "before-rewind-2")
     names = [(await store.rewind(time_us=store.now_us())).undo_snapshot for _ in range(3)]
-    await store.rewinder().forget_old_rewinds()
+    await store.rewinder().delete_old_rewinds()
     assert [one.name for one in await history.list_snapshots(entry)][1:] == names[1:]
     store.advance(KEEP_SECONDS)
-    await store.rewinder().forget_old_rewinds()
+    await store.rewinder().delete_old_rewinds()
     assert [one.name for one in await history.list_snapshots(entry)] == ["before-rewind-2"]
     assert await store.service.rewinds("bucket") == []
 

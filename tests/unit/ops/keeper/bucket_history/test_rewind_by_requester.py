@@ -232,7 +232,7 @@ async def test_undoing_the_rewind_keeps_later_work():
     await thief.put("a")
     done = await store.rewind(time_us=then, by="thief")
     await honest.put("b")
-    await store.rewind(snapshot=done.undo_snapshot, by=done.undo_by)
+    await store.rewind(snapshot=done.undo_snapshot, by=done.undo_requester)
     assert list(await etags(store)) == ["a", "b"]
 
 

@@ -12,7 +12,7 @@ from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.records import encode
 from gateway.metadata.snapshots import MetadataRebuiltRecord
 from ops.keeper.bucket_history import pending_order, pending_ranges, sequencer
-from ops.keeper.bucket_history.pending_order import PendingOrder
+from ops.keeper.bucket_history.pending_order import ChangeSorter
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import DeleteRange, Put, Txn
 from tests.support.doubles.history_keeper import HistoryRig
@@ -64,7 +64,7 @@ async def test_two_keepers_number_a_backlog_in_commit_order_despite_faults_and_w
 async def test_a_backlog_is_read_a_few_times_and_not_once_per_batch(monkeypatch):
     rig, bucket_id, committed, reads = HistoryRig(), bytes(8), [], []
     for number in range(600):
-        key = history_keys.pending_key(bucket_id, Instant(1, number ^ 3), bytes(6), 1)
+        key = history_keys.pending_changes_key(bucket_id, Instant(1, number ^ 3), bytes(6), 1)
         await rig.memory.txn(Txn((), (Put(key, b""),)))
         committed.append(key)
     read = rig.memory.range
@@ -74,7 +74,7 @@ async def test_a_backlog_is_read_a_few_times_and_not_once_per_batch(monkeypatch)
         return await read(request)
 
     monkeypatch.setattr(rig.faulty, "range", counted)
-    order, found = PendingOrder(rig.faulty, bucket_id), []
+    order, found = ChangeSorter(rig.faulty, bucket_id), []
     while batch := await order.next_batch():
         assert len(batch) <= pending_order.BATCH_KEYS
         await rig.memory.txn(Txn((), tuple(map(DeleteRange, batch))))

@@ -3,7 +3,7 @@
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.last_records import find_last_records
+from gateway.metadata.bucket_history.last_records import find_latest_metadata
 from tests.support.doubles.versioned_bucket import ENABLED, SUSPENDED, past_object
 from tests.unit.ops.keeper.bucket_history.test_rewind import DAY, in_event_loop
 from tests.unit.ops.keeper.bucket_history.test_rewind_by_requester import open_store
@@ -49,7 +49,7 @@ async def test_last_tags_outlast_the_window_and_later_snapshots(versioning, step
     async def is_hidden():
         past = await past_object(store.history, store.entry, point, "k")
         assert past is not None
-        last = await find_last_records(store.memory, past)
+        last = await find_latest_metadata(store.memory, past)
         return SECRET in [each.record.tags for each in last]
 
     was_hidden = await is_hidden()

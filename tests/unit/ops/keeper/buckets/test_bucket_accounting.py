@@ -23,7 +23,7 @@ from gateway.metadata.records import (
 from gateway.metadata.store import Metadata
 from ops.keeper.buckets import counts as bucket_counts
 from ops.keeper.buckets.accounting import CHECKPOINT_INTERVAL_SECONDS, BucketAccounting
-from ops.keeper.buckets.counts import BucketCount
+from ops.keeper.buckets.counts import UsageCounter
 from placement.ids import BucketId, UploadId
 from placement.membership import records as membership
 from placement.metastore.interface import (
@@ -281,7 +281,7 @@ async def test_error_in_the_watcher_only_causes_a_recount(monkeypatch: pytest.Mo
         raise KeyError("unexpected error")
 
     with monkeypatch.context() as patch:
-        patch.setattr(BucketCount, "apply_change", fails)
+        patch.setattr(UsageCounter, "apply_change", fails)
         for _ in range(40):
             await writer.step()
         assert job._following is not None
@@ -396,14 +396,14 @@ async def test_many_busy_buckets_delay_only_the_counts_without_a_quota() -> None
 
 def test_upload_started_during_a_page_read_is_counted_with_its_parts() -> None:
     bucket, upload_id = b"bucketid", b"u" * 16
-    count = BucketCount(bucket, "bucket", "o", {})
+    count = UsageCounter(bucket, "bucket", "o", {})
     upload_key = keys.UPLOADS + bucket + b"k" + keys.KEY_TERMINATOR + upload_id
     ref = BlobRef(blob=b"b" * 16, k=1, m=1, stripe_size_bytes=1, size_bytes=7)
     part = encode(PartRecord(data=ref, etag=b"", modified_ms=1, commit_id=b""))
     for _ in range(2):  # objects, versions
-        count.begin()
+        count.begin_page()
         count.read(RangeResult(4, (), more=False, count=0))
-    assert count.begin() is not None
+    assert count.begin_page() is not None
     begun = KeyValue(upload_key, _upload(upload_id, OPEN), 5, 5, 1)
     count.apply_change(Event(begun, deleted=False))
     assert count.index[upload_id] is count, "its parts would not be attributed to it otherwise"

@@ -104,7 +104,7 @@ async def test_lone_delete_marker_expires_only_if_it_was_not_overwritten(
     await _run_pass(job)
     _, written = await rig.metadata.lookup("bucket", "written", OWNER)
     assert written is not None
-    assert await rig.metadata.versions.current_marker(entry, "alone") is None
+    assert await rig.metadata.versions.current_delete_marker(entry, "alone") is None
     assert (job.progress.markers, job.progress.skipped) == (1, 1)
 
 

@@ -8,7 +8,7 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.records import ObjectRecord, Record, decode, encode
 from ops.keeper.gc import sweep_plan
-from ops.keeper.gc.orphan_ledger import accept_orphans, read_sweep_state, resume_sweep
+from ops.keeper.gc.orphan_ledger import accept_orphans_put, read_sweep_state, resume_sweep
 from ops.keeper.gc.sweep import Sweep
 from placement.cluster_map import DriveState
 from placement.errors import PeerUnavailable
@@ -210,7 +210,7 @@ async def test_a_drive_that_returns_behind_the_scan_gets_a_second_fast_scan():
 
 
 async def confirm_rebuild(cluster: SlowCluster) -> None:
-    await cluster.metastore.txn(Txn((), (accept_orphans(),)))
+    await cluster.metastore.txn(Txn((), (accept_orphans_put(),)))
 
 
 async def end_drain(cluster: SlowCluster) -> None:

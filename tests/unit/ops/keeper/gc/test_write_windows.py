@@ -1,7 +1,7 @@
 """Write windows limit how late the first commit of a blob can arrive."""
 
 from gateway.metadata import keys
-from gateway.metadata.transactions.blob_groups import garbage_write
+from gateway.metadata.transactions.blob_groups import queue_garbage_put
 from gateway.metadata.transactions.write_windows import find_window_compare, is_open, window_compare
 from ops.keeper.gc.garbage import GRACE_SECONDS, RETENTION_SECONDS
 from ops.keeper.gc.write_windows import WINDOW_SECONDS, WriteWindowTracker
@@ -88,7 +88,7 @@ def test_commit_checks_that_its_window_is_open() -> None:
 async def test_garbage_entry_is_kept_until_windows_open_at_its_claim_are_closed() -> None:
     harness = CollectorHarness()
     await harness.metastore.txn(Txn((), (Put(keys.write_window_key(4), b"\x01"),)))
-    await harness.metastore.txn(Txn((), (garbage_write(RECORD_KEY, make_record(), 1),)))
+    await harness.metastore.txn(Txn((), (queue_garbage_put(RECORD_KEY, make_record(), 1),)))
     await harness.work(0.0)
     await harness.work(GRACE_SECONDS)
     entry = await harness.entry()
@@ -114,7 +114,7 @@ async def test_referenced_blob_is_not_claimed_until_its_last_reference_requeues_
     harness = CollectorHarness()
     copy_key = keys.current_object_key(b"b" * 8, b"copy")  # type: ignore[arg-type]
     reference = keys.group_reference_key(GROUP, copy_key)
-    queued = garbage_write(RECORD_KEY, make_record(), 1)
+    queued = queue_garbage_put(RECORD_KEY, make_record(), 1)
     await harness.metastore.txn(Txn((), (queued, Put(reference, b""))))
     await harness.work(0.0)
     await harness.work(GRACE_SECONDS)

@@ -15,7 +15,7 @@ from ops.keeper.gc.revision_compaction import RevisionCompaction
 from ops.keeper.job_status import ShardMovesStatus
 from ops.keeper.repair.absent_drives import DriveStateTimer, OfflineDriveMonitor
 from ops.keeper.repair.epoch_closing import (
-    EpochClosing,
+    EpochClosingJob,
     cluster_drive_conditions_reader,
     local_drive_conditions_reader,
 )
@@ -250,7 +250,7 @@ async def test_epoch_closes_when_its_scan_finds_no_misplaced_shards() -> None:
     rig = await Rig().open()
     await rig.maps.change(lambda now: add_drives(now, [record(9)]))
     progress = ScanProgress(covered=drives(*range(7), 9))
-    moves = EpochClosing(
+    moves = EpochClosingJob(
         cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, tuple
     )
 
@@ -278,7 +278,7 @@ async def test_epoch_stays_open_while_an_unscanned_drive_may_return() -> None:
     rig = await Rig().open(8)
     await rig.maps.change(lambda now: drain(now, [DriveId(record(7).drive)]))
     progress = ScanProgress(due=False, epoch=2, covered=drives(*range(7)), unseen=drives(7))
-    moves = EpochClosing(
+    moves = EpochClosingJob(
         cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, tuple
     )
     await moves.work()
@@ -301,7 +301,7 @@ async def test_epoch_stays_open_until_a_draining_drive_was_scanned() -> None:
     rig = await Rig().open(8)
     await rig.maps.change(lambda now: drain(now, [DriveId(record(7).drive)]))
     progress = ScanProgress(due=False, epoch=2, covered=drives(*range(7)))
-    moves = EpochClosing(
+    moves = EpochClosingJob(
         cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, tuple
     )
     await rig.set_offline(7)
@@ -326,7 +326,7 @@ async def test_scan_that_ends_during_the_check_does_not_close_the_epoch() -> Non
         progress.epoch, progress.misplaced = 2, 1
         return dict.fromkeys(progress.covered, "up")
 
-    moves = EpochClosing(conditions, rig.maps, lambda: progress, tuple)
+    moves = EpochClosingJob(conditions, rig.maps, lambda: progress, tuple)
     await moves.work()
     assert moves.closed == 0
 
@@ -346,7 +346,7 @@ async def test_unusable_drive_keeps_the_epoch_open_on_a_single_machine() -> None
 
     node = cast("NodeInterface", SimpleNamespace(reports=reports))
     progress = ScanProgress(due=False, epoch=2, covered=drives(*range(8)) - {away})
-    moves = EpochClosing(local_drive_conditions_reader(node), rig.maps, lambda: progress, tuple)
+    moves = EpochClosingJob(local_drive_conditions_reader(node), rig.maps, lambda: progress, tuple)
     await moves.work()
     assert moves.status() == ShardMovesStatus(closed=0, waits_for=[away.hex()])
     progress.covered |= {away}  # the scan ended before the keeper learned of the failure
@@ -364,7 +364,7 @@ async def test_epoch_stays_open_until_a_scan_covers_a_new_drive() -> None:
     await rig.maps.change(lambda now: add_drives(now, [record(8), record(9)]))
     await rig.set_online(9)
     progress = ScanProgress(due=False, epoch=2, covered=drives(*range(7), 8))
-    moves = EpochClosing(
+    moves = EpochClosingJob(
         cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, tuple
     )
     await moves.work()
@@ -382,7 +382,7 @@ async def test_epoch_stays_open_if_the_leader_changed_during_the_scan() -> None:
     await rig.maps.change(lambda now: add_drives(now, [record(9)]))
     progress = ScanProgress(due=False, epoch=2, covered=drives(*range(7), 9))
     led = [absent(keys.MAP_CURRENT)]
-    moves = EpochClosing(
+    moves = EpochClosingJob(
         cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, lambda: led
     )
     await moves.work()

@@ -9,7 +9,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
 from ops.keeper.repair import scan_job
 from ops.keeper.repair import shard_scan as inventory
-from ops.keeper.repair.node_runs import NodeRuns
+from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.keeper.repair.repair import RepairCoordination
 from ops.keeper.repair.scan_state import load_scan
 from placement.buffer import Buffer
@@ -108,7 +108,7 @@ async def test_object_deleted_while_the_scan_waits_does_not_count_as_lost() -> N
 
 def _keeper_with_node_run(cluster: Cluster, run_id: bytes) -> SteppedRepair:
     return cluster.new_keeper(
-        roles=RepairCoordination(node_runs=lambda: NodeRuns({"local": run_id}))
+        roles=RepairCoordination(node_runs=lambda: NodeProcessIds({"local": run_id}))
     )
 
 
@@ -177,7 +177,9 @@ async def test_scan_is_repeated_if_a_node_restarted_during_it(
     monkeypatch.setattr(scan_job, "SAVE_INTERVAL_SECONDS", 0.0)
     cluster = await create_filled_cluster()
     runs = {"local": b"1"}
-    keeper = cluster.new_keeper(roles=RepairCoordination(node_runs=lambda: NodeRuns(dict(runs))))
+    keeper = cluster.new_keeper(
+        roles=RepairCoordination(node_runs=lambda: NodeProcessIds(dict(runs)))
+    )
     while keeper.progress.examined < 10:
         await keeper.scan.work()
         await keeper.finish_passes()

@@ -1,6 +1,6 @@
 """A deposed repair leader cannot commit, whether or not the records share a store with etcd."""
 
-from ops.keeper.repair.term_fence import LEADER_TERM_KEY, TermFence
+from ops.keeper.repair.term_fence import LEADER_TERM_KEY, LeadershipFence
 from placement.membership.leadership import Leadership
 from placement.metastore.interface import DeleteRange, Metastore, Txn
 from placement.runtime.clock import SystemClock
@@ -10,7 +10,7 @@ from tests.support.doubles.memory_metastore import MemoryMetastore
 class Keeper:
     def __init__(self, name: str, membership: Metastore, records: Metastore) -> None:
         self.leadership = Leadership(membership, name, SystemClock())
-        self.fence = TermFence(membership, records, "repair", name)
+        self.fence = LeadershipFence(membership, records, "repair", name)
         self._records, self._shares_store = records, membership is records
 
     async def lead(self) -> int:

@@ -15,7 +15,7 @@ from ops.config.environment import SCRUB_PASS_SECONDS
 from ops.keeper.job_status import ScrubStatus
 from ops.keeper.runner import Job, Keeper
 from ops.keeper.scrub.scrub import Scrub, scrub_pass_seconds
-from ops.keeper.scrub.scrub_plan import PASS_SECONDS, SharedPositionRecord
+from ops.keeper.scrub.scrub_plan import PASS_SECONDS, LegacyScrubRecord
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.codec import checksum_bytes, codec_for
 from placement.errors import PeerUnavailable
@@ -24,7 +24,7 @@ from placement.ids import BlobId, DriveId, Epoch, Slot
 from placement.metastore.interface import Put, Range, Txn
 from placement.runtime.supervised_tasks import cancel_and_wait
 from placement.schemes import Scheme
-from storage_node.drive.shard_verification import reader_of
+from storage_node.drive.shard_verification import make_range_reader
 from storage_node.formats.segment_record import shard_key
 from storage_node.formats.shard import (
     ShardEnvelope,
@@ -68,7 +68,7 @@ class VerifyingNode(MemoryNode):
             result.position = ScrubPosition(after=key)
             result.shards += 1
             result.size_bytes += len(body)
-            if not is_shard_intact(decode_envelope(envelope), len(body), reader_of(body)):
+            if not is_shard_intact(decode_envelope(envelope), len(body), make_range_reader(body)):
                 result.damaged.append(key)
             elif shard.index == 0:
                 result.samples.append(envelope)
@@ -334,7 +334,7 @@ def test_scrub_continues_from_the_position_of_an_earlier_release() -> None:
         await store.stop_keepers()
         now_ms = store.clock.now_ms()
         times = (now_ms - 25_000, now_ms, now_ms - 75_000, now_ms - 50_000)
-        shared = SharedPositionRecord(
+        shared = LegacyScrubRecord(
             number=7, began_ms=now_ms - 50_000, partitions=64, created_ms=0, partition=32,
             verified_ms=times,
         )  # fmt: skip

@@ -43,7 +43,7 @@ def test_age_grows_while_a_drive_is_behind_and_falls_as_it_catches_up() -> None:
 
 def test_position_of_the_first_release_is_still_read() -> None:
     golden = bytes.fromhex("0199030504020102c41061616161616161616161616161616161c40178920900")
-    converted = plan.pass_from_shared_position(decode(plan.SharedPositionRecord, golden), PASS)
+    converted = plan.pass_from_shared_position(decode(plan.LegacyScrubRecord, golden), PASS)
     assert converted == plan.DrivePass(
         number=3,
         began_ms=5,

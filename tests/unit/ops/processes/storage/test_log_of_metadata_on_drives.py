@@ -173,7 +173,7 @@ def test_unreadable_region_does_not_hide_other_records(store: Store) -> None:
     found = log_recovery.read_log(files, store.roots, store.roots, derive_log_secret(KEY), since)
     assert [record.after for record in found.follow(10, TermId(1, 5)).records] == [11]
     assert found.partly_readable == {root}
-    assert not found.drives_needed
+    assert not found.missing_drives_needed
 
 
 def test_records_in_an_unreadable_region_may_be_on_offline_drives() -> None:
@@ -181,7 +181,9 @@ def test_records_in_an_unreadable_region_may_be_on_offline_drives() -> None:
     last = LogRecord(1, 5, 0, 1, copies=2, drives=3)
 
     def lacks(here: str, partly: str) -> int:
-        return LogTail(OsFileLayer(), list(here), b"", since, [last], (), partly).drives_needed
+        return LogTail(
+            OsFileLayer(), list(here), b"", since, [last], (), partly
+        ).missing_drives_needed
 
     assert [lacks("ab", ""), lacks("a", "")] == [0, 1]
     assert [lacks("ab", "a"), lacks("abc", "abc")] == [1, 0]
@@ -372,7 +374,9 @@ def test_only_members_of_the_log_count_as_missing_or_as_present():
 
     def lacks(here, revision=4):
         since = LogPosition(revision, TermId(1, 5))
-        return LogTail(OsFileLayer(), list(here), b"", since, [last], slots=slots).drives_needed
+        return LogTail(
+            OsFileLayer(), list(here), b"", since, [last], slots=slots
+        ).missing_drives_needed
 
     assert lacks("cdef") == 0
     assert lacks("defg") == 1, "g is present, but has none of the records"

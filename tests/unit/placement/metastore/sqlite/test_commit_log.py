@@ -21,9 +21,9 @@ from placement.metastore.sqlite.commit_log import (
     TermId,
     decode_record,
     encode_record,
-    follow_log,
     has_changes_discarded_by_log,
     records_to_resend,
+    select_log_records,
 )
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock
@@ -37,7 +37,7 @@ def record(term: int, before: int, after: int, incarnation: int = 1) -> LogRecor
 
 def revisions(found: list[LogRecord], since: int, place: TermId = NOWHERE) -> list[int]:
     """Return the last revision of each record that would be replayed."""
-    end = follow_log(found, since, place)
+    end = select_log_records(found, since, place)
     assert not end.has_gap
     return [one.after for one in end.records]
 
@@ -113,21 +113,23 @@ def test_records_that_may_be_on_too_few_drives_are_resent() -> None:
     # The record was already resent, but possibly not to all drives.
     sent_again = msgspec.structs.replace(written_short, is_short=False)
     for found in ([written_short, sent_again], [sent_again, written_short]):
-        assert records_to_resend(follow_log([*found, *log[2:]], 12, NOWHERE).records)[0].is_short
+        assert records_to_resend(select_log_records([*found, *log[2:]], 12, NOWHERE).records)[
+            0
+        ].is_short
 
 
 def test_gap_and_different_incarnation_are_detected() -> None:
     log = [record(5, 10, 12), record(5, 13, 14)]
-    end = follow_log(log, 10, NOWHERE)
+    end = select_log_records(log, 10, NOWHERE)
     assert end.has_gap
     assert [one.after for one in end.records] == [12]
-    assert not follow_log(log, 9, NOWHERE).covers_start
+    assert not select_log_records(log, 9, NOWHERE).covers_start
     assert revisions([record(5, 10, 12), record(9, 12, 13, incarnation=2)], 10) == [12]
 
 
 def test_last_batch_is_valid_only_if_its_blobs_exist() -> None:
     log = [record(5, 10, 12), record(5, 12, 14)]
-    end = follow_log(log, 10, NOWHERE, lambda last: last.after != 14)
+    end = select_log_records(log, 10, NOWHERE, lambda last: last.after != 14)
     assert [one.after for one in end.records] == [12]
 
 

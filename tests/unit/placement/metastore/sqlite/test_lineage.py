@@ -7,31 +7,31 @@ from dataclasses import replace
 from placement.metastore.sqlite.commit_log import TermId
 from placement.metastore.sqlite.lineage import (
     REMEMBERED_STARTS_MAX,
-    DisputeReason,
-    LineageAgreement,
-    LineageDispute,
-    LineagePosition,
+    ConflictReason,
+    HistoryPosition,
     LogRedundancy,
+    LogTermRevisions,
+    MetadataConflict,
     MetadataCopy,
+    MetadataCopyChoice,
     StorageProcessRun,
-    TermSpan,
     decode_lineage,
     encode_lineage,
-    have_forked,
+    have_diverged,
     reconcile_copies,
 )
 
 SIX = LogRedundancy(frozenset(range(6)), 2)
-FIRST = StorageProcessRun(b"first", 1, LineagePosition(1, 1))
+FIRST = StorageProcessRun(b"first", 1, HistoryPosition(1, 1))
 SNAPSHOT = ((FIRST,), 100)
-STORE = ((FIRST, StorageProcessRun(b"store", 2, LineagePosition(1, 100))), 200)
-CLONE = ((FIRST, StorageProcessRun(b"clone", 2, LineagePosition(1, 100))), 900)
+STORE = ((FIRST, StorageProcessRun(b"store", 2, HistoryPosition(1, 100))), 200)
+CLONE = ((FIRST, StorageProcessRun(b"clone", 2, HistoryPosition(1, 100))), 900)
 
 
 def copy(slot, state, in_use=range(6)):
     runs, revision = state
-    at = LineagePosition(1, revision)
-    witnessed = {} if slot is None else dict.fromkeys(in_use, LineagePosition(1, revision - 1))
+    at = HistoryPosition(1, revision)
+    witnessed = {} if slot is None else dict.fromkeys(in_use, HistoryPosition(1, revision - 1))
     return MetadataCopy(slot, runs, at, at, witnessed=witnessed)
 
 
@@ -41,15 +41,15 @@ def copies(directory, *drives):
 
 
 def rejected(result):
-    assert isinstance(result, LineageAgreement), result
+    assert isinstance(result, MetadataCopyChoice), result
     return {one.slot for one in result.rejected}
 
 
 def choices(result, trouble):
     """Return what each recovery option would discard."""
-    assert isinstance(result, LineageDispute), result
+    assert isinstance(result, MetadataConflict), result
     assert result.reason is trouble
-    assert [result.option_of(option.keep) for option in result.options] == list(result.options)
+    assert [result.option_keeping(option.keep) for option in result.options] == list(result.options)
     return [rejected(option.agreement) for option in result.options]
 
 
@@ -70,40 +70,40 @@ def test_a_clone_of_a_running_store_forks_where_the_store_continued():
 def test_one_drive_that_is_ahead_is_outvoted_but_two_need_an_operator():
     assert rejected(reconcile_copies(copies(SNAPSHOT, CLONE, *[SNAPSHOT] * 5), SIX)) == {0}
     result = reconcile_copies(copies(SNAPSHOT, CLONE, CLONE, *[SNAPSHOT] * 4), SIX)
-    assert choices(result, DisputeReason.ROLLED_BACK) == [{0, 1}, set()]
+    assert choices(result, ConflictReason.ROLLED_BACK) == [{0, 1}, set()]
 
 
 def test_a_tie_and_a_dissenting_dir_need_an_operator():
     halves = [CLONE] * 3 + [STORE] * 3
-    assert choices(reconcile_copies(copies(STORE, *halves), SIX), DisputeReason.FORKED) == [
+    assert choices(reconcile_copies(copies(STORE, *halves), SIX), ConflictReason.FORKED) == [
         {0, 1, 2},
         {None, 3, 4, 5},
     ]
-    assert choices(reconcile_copies(copies(None, *halves), SIX), DisputeReason.FORKED) == [
+    assert choices(reconcile_copies(copies(None, *halves), SIX), ConflictReason.FORKED) == [
         {3, 4, 5},
         {0, 1, 2},
     ]
     alone = reconcile_copies(copies(CLONE, *[STORE] * 6), SIX)
-    assert choices(alone, DisputeReason.FORKED) == [{None}, set(range(6))]
+    assert choices(alone, ConflictReason.FORKED) == [{None}, set(range(6))]
 
 
 def test_missing_rejected_and_restored_drives_share_the_tolerance():
     assert rejected(reconcile_copies(copies(STORE, SNAPSHOT, None, *[STORE] * 4), SIX)) == set()
     assert isinstance(
-        reconcile_copies(copies(STORE, SNAPSHOT, None, CLONE, *[STORE] * 3), SIX), LineageDispute
+        reconcile_copies(copies(STORE, SNAPSHOT, None, CLONE, *[STORE] * 3), SIX), MetadataConflict
     )
 
 
 def test_drives_that_are_older_than_dir_need_an_operator():
     result = reconcile_copies(copies(STORE, *[SNAPSHOT] * 6), SIX)
-    assert choices(result, DisputeReason.ROLLED_BACK) == [{None}, set()]
+    assert choices(result, ConflictReason.ROLLED_BACK) == [{None}, set()]
     assert rejected(reconcile_copies(copies(SNAPSHOT, *[STORE] * 6), SIX)) == set()
 
 
 def test_going_back_skips_a_state_that_only_one_drive_holds():
     almost_current = (STORE[0], STORE[1] - 1)
     result = reconcile_copies(copies(STORE, almost_current, *[SNAPSHOT] * 5), SIX)
-    assert choices(result, DisputeReason.ROLLED_BACK) == [{None, 0}, set()]
+    assert choices(result, ConflictReason.ROLLED_BACK) == [{None, 0}, set()]
 
 
 def test_drives_that_were_merely_offline_are_not_rolled_back():
@@ -111,14 +111,14 @@ def test_drives_that_were_merely_offline_are_not_rolled_back():
     returned = [copy(slot, SNAPSHOT) for slot in range(3, 6)]
     assert rejected(reconcile_copies([copy(None, STORE), *stayed, *returned], SIX)) == set()
     # With all drives offline, DIR alone keeps the records.
-    unconfirmed = replace(copy(None, STORE), logged=LineagePosition(1, 100))
+    unconfirmed = replace(copy(None, STORE), logged=HistoryPosition(1, 100))
     assert rejected(reconcile_copies([unconfirmed, *copies(None, *[SNAPSHOT] * 6)], SIX)) == set()
 
 
 def test_copies_without_a_lineage_are_compared_by_their_terms():
     def earlier_release(slot, term, first, last):
-        at = LineagePosition(1, last)
-        return MetadataCopy(slot, (), at, at, TermSpan(TermId(1, term), first, last))
+        at = HistoryPosition(1, last)
+        return MetadataCopy(slot, (), at, at, LogTermRevisions(TermId(1, term), first, last))
 
     store = [earlier_release(slot, 5, 150, 200) for slot in (None, 1, 2, 3, 4, 5)]
     assert rejected(reconcile_copies([earlier_release(0, 9, 100, 300), *store], SIX)) == {0}
@@ -129,12 +129,12 @@ def test_copies_without_a_lineage_are_compared_by_their_terms():
 def test_drive_may_be_offline_for_more_starts_than_the_lineage_records():
     newest = copy(None, STORE)
     for number in range(REMEMBERED_STARTS_MAX + 5):
-        start = LineagePosition(1, 200 + number)
-        runs = LineageAgreement((newest,)).next_lineage(b"%d" % number, start, merges=False)
+        start = HistoryPosition(1, 200 + number)
+        runs = MetadataCopyChoice((newest,)).next_lineage(b"%d" % number, start, merges=False)
         newest = MetadataCopy(None, runs, start, start)
     assert len(newest.runs) == REMEMBERED_STARTS_MAX
-    assert not have_forked(copy(0, SNAPSHOT), newest)
-    assert have_forked(copy(0, CLONE), newest)
+    assert not have_diverged(copy(0, SNAPSHOT), newest)
+    assert have_diverged(copy(0, CLONE), newest)
 
 
 def test_every_mix_of_copies_has_one_result_and_every_choice_resolves_it():
@@ -148,23 +148,23 @@ def test_every_mix_of_copies_has_one_result_and_every_choice_resolves_it():
             reconcile_copies(found, SIX),
             reconcile_copies(chance.sample(found, len(found)), SIX),
         )
-        if isinstance(result, LineageAgreement):
+        if isinstance(result, MetadataCopyChoice):
             assert rejected(result) == rejected(shuffled)
             assert None not in rejected(result)
             assert len(result.rejected) <= SIX.tolerance
             continue
-        assert isinstance(shuffled, LineageDispute)
+        assert isinstance(shuffled, MetadataConflict)
         for option in result.options:
-            assert result.option_of(option.keep) is option, (directory, drives)
-            start = LineagePosition(2, 1000)
+            assert result.option_keeping(option.keep) is option, (directory, drives)
+            start = HistoryPosition(2, 1000)
             chosen = MetadataCopy(
                 None, option.agreement.next_lineage(b"next", start, merges=True), start, start
             )
-            assert not any(have_forked(chosen, one) for one in found if one.is_drive)
+            assert not any(have_diverged(chosen, one) for one in found if one.is_drive)
 
 
 def test_a_damaged_or_foreign_lineage_is_ignored():
-    runs = (FIRST, StorageProcessRun(b"second", 7, LineagePosition(2, 300), (b"clone",)))
+    runs = (FIRST, StorageProcessRun(b"second", 7, HistoryPosition(2, 300), (b"clone",)))
     stored = encode_lineage(runs, b"c" * 16)
     assert stored[:-8].hex() == (
         "019294c4056669727374019201019094c4067365636f6e64079202cd012c91c405636c6f6e65"
