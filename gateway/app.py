@@ -42,7 +42,7 @@ from gateway.router import Router
 from gateway.s3.addressing import parse_address, parse_query, split_path_and_query
 from gateway.s3.authentication import SignatureClaim, parse_unverified_signature
 from gateway.s3.control import is_control_request
-from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error, render_error
+from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error, invalid_value, render_error
 from gateway.s3.history_names import HISTORY_SUFFIX, HistoryBucketName, parse_history_bucket_name
 from gateway.s3.message import BUCKET_REGION, DecodedBody, S3Request, S3Response
 from gateway.s3.payload import (
@@ -296,7 +296,7 @@ class Gateway:
         if parse_history_bucket_name(http.bucket) is not None:
             raise read_only_error(operation)
         if verified is not None:
-            raise S3Error(ErrorCode.INVALID_ARGUMENT, "Only one auth mechanism allowed")
+            raise invalid_value("Only one auth mechanism allowed")
         reject_unsupported_headers(operation.name, request.headers, request.query)
         raw = await buffer_unsized_body(http.body)
         request.body = make_payload(

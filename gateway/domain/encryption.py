@@ -227,9 +227,8 @@ def validate_encryption_update(form: str, key_arn: str, bucket_key: str) -> Encr
     if _WHOLE_KEY_ARN.fullmatch(key_arn) is None:
         raise _invalid_update_error("a valid AWS KMS key Amazon Resource Name (ARN).")
     if bucket_key not in ("", "true", "false"):
-        raise EncryptionError(
-            EncryptionErrorCode.INVALID_REQUEST,
-            "The BucketKeyEnabled value isn't valid. Valid values are true or false.",
+        raise _invalid_request(
+            "The BucketKeyEnabled value isn't valid. Valid values are true or false."
         )
     return EncryptionSpec(
         EncryptionKind.SSE_KMS, parse_key_id(key_arn), bucket_key=bucket_key == "true"
@@ -237,9 +236,8 @@ def validate_encryption_update(form: str, key_arn: str, bucket_key: str) -> Encr
 
 
 def _invalid_update_error(needed: str) -> EncryptionError:
-    return EncryptionError(
-        EncryptionErrorCode.INVALID_REQUEST,
-        f"Requests that modify an object encryption configuration require {needed}",
+    return _invalid_request(
+        f"Requests that modify an object encryption configuration require {needed}"
     )
 
 
@@ -253,10 +251,9 @@ def require_updatable_encryption(kind: str | None) -> None:
     source = "source objects with the encryption type SSE-C"
     if kind != EncryptionKind.SSE_C.value:  # store-wide encryption is invisible to clients
         source = "unencrypted source objects"
-    raise EncryptionError(
-        EncryptionErrorCode.INVALID_REQUEST,
+    raise _invalid_request(
         f"The UpdateObjectEncryption operation doesn't support {source}. Only source objects "
-        "encrypted with SSE-S3 or SSE-KMS are supported.",
+        "encrypted with SSE-S3 or SSE-KMS are supported."
     )
 
 
@@ -317,10 +314,9 @@ def require_secure_transport(
         or _is_local_address(remote)
     ):
         return
-    raise EncryptionError(
-        EncryptionErrorCode.INVALID_REQUEST,
+    raise _invalid_request(
         "Requests specifying Server Side Encryption with Customer provided keys must be made over "
-        "a secure connection.",
+        "a secure connection."
     )
 
 
@@ -352,15 +348,11 @@ def require_matching_key(kind: str | None, key_md5: str, customer: CustomerKey |
     if kind != EncryptionKind.SSE_C.value:
         if customer is None:
             return
-        raise EncryptionError(
-            EncryptionErrorCode.INVALID_REQUEST,
-            "The encryption parameters are not applicable to this object.",
-        )
+        raise _invalid_request("The encryption parameters are not applicable to this object.")
     if customer is None:
-        raise EncryptionError(
-            EncryptionErrorCode.INVALID_REQUEST,
+        raise _invalid_request(
             "The object was stored using a form of Server Side Encryption. The correct parameters "
-            "must be provided to retrieve the object.",
+            "must be provided to retrieve the object."
         )
     if not hmac.compare_digest(customer.md5, key_md5):
         raise wrong_key_error()
@@ -383,21 +375,18 @@ def require_part_key(kind: str, key_md5: str, customer: CustomerKey | None) -> N
     if kind != EncryptionKind.SSE_C.value:
         if customer is None:
             return
-        raise EncryptionError(
-            EncryptionErrorCode.INVALID_REQUEST,
+        raise _invalid_request(
             "The multipart upload initiate did not request encryption. Please resend the request "
-            "without sending encryption parameters.",
+            "without sending encryption parameters."
         )
     if customer is None:
-        raise EncryptionError(
-            EncryptionErrorCode.INVALID_REQUEST,
+        raise _invalid_request(
             "The multipart upload initiate requested encryption. Subsequent part requests must "
-            "include the appropriate encryption parameters.",
+            "include the appropriate encryption parameters."
         )
     if not hmac.compare_digest(customer.md5, key_md5):
-        raise EncryptionError(
-            EncryptionErrorCode.INVALID_REQUEST,
-            "The provided encryption parameters did not match the ones used originally.",
+        raise _invalid_request(
+            "The provided encryption parameters did not match the ones used originally."
         )
 
 
@@ -455,3 +444,7 @@ def _decode_base64(text: str) -> bytes | None:
 
 def _invalid_argument(name: str, value: str, message: str) -> EncryptionError:
     return EncryptionError(EncryptionErrorCode.INVALID_ARGUMENT, message, name, value)
+
+
+def _invalid_request(message: str) -> EncryptionError:
+    return EncryptionError(EncryptionErrorCode.INVALID_REQUEST, message)

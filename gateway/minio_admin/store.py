@@ -3,10 +3,9 @@
 from typing import Any, Final
 
 from gateway.context import Context
-from gateway.domain.identity.iam import IamError, IamErrorCode
 from gateway.domain.quotas import Quota
 from gateway.metadata import keys, limit_changes
-from gateway.minio_admin.request import MinioAdminRequest
+from gateway.minio_admin.request import MinioAdminRequest, invalid_input
 from gateway.minio_admin.usage import summarize_usage
 from placement.cluster_map import DriveState
 from placement.ids import DriveId
@@ -19,11 +18,11 @@ async def set_bucket_quota(context: Context, request: MinioAdminRequest) -> None
     document = request.document()
     size_bytes = document.get("size") or document.get("quota") or None  # clients send either
     if size_bytes is not None and type(size_bytes) is not int:
-        raise IamError(IamErrorCode.INVALID_INPUT, "The quota must be a number of bytes.")
+        raise invalid_input("The quota must be a number of bytes.")
     if document.get("quotatype", "") not in ("", "hard") or any(
         map(document.get, ("rate", "requests"))
     ):
-        raise IamError(IamErrorCode.INVALID_INPUT, "Only hard quotas on the size are supported.")
+        raise invalid_input("Only hard quotas on the size are supported.")
     bucket = request.required_parameter("bucket")
     quota = (await _read_quota(context, bucket))._replace(size_bytes_max=size_bytes)
     await limit_changes.set_bucket_quota(

@@ -11,7 +11,7 @@ from gateway.domain import acl
 from gateway.domain.access import BUCKET_OWNER_ENFORCED, BUCKET_OWNER_PREFERRED
 from gateway.metadata.entries import BucketEntry
 from gateway.s3.documents.access import BY_EMAIL, CANONICAL_USER, GROUP, XSI, RequestedGrant
-from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
+from gateway.s3.errors import ErrorCode, S3Error, invalid_argument, invalid_request
 from gateway.s3.message import Principal
 from gateway.s3.xml import element
 
@@ -67,10 +67,7 @@ def parse_acl_headers(
     if canned is None:
         return RequestedAcl(None, grants)
     if grants:
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
-            "Specifying both Canned ACLs and Header Grants is not allowed",
-        )
+        raise invalid_request("Specifying both Canned ACLs and Header Grants is not allowed")
     if canned not in acl.CANNED_ACL_NAMES:
         raise invalid_argument(CANNED_HEADER, canned, "The canned ACL is not valid.")
     return RequestedAcl(canned)

@@ -7,7 +7,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 import msgspec
 
-from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.errors import ErrorCode, S3Error, invalid_value
 from gateway.s3.message import S3Request
 
 MAX_KEY_BYTES: Final = 1024
@@ -116,7 +116,7 @@ def parse_query(raw_query: bytes) -> dict[str, str]:
     text = decode_escapes(raw_query, keep_escapes=True)
     pairs = text.split("&", MAX_QUERY_PARAMETERS + 1)
     if len(pairs) > MAX_QUERY_PARAMETERS:
-        raise S3Error(ErrorCode.INVALID_ARGUMENT, "Too many query parameters.")
+        raise invalid_value("Too many query parameters.")
     arguments: dict[str, str] = {}
     for pair in pairs:
         if not pair:

@@ -12,7 +12,7 @@ from awscrt import checksums as crt
 from isal import isal_zlib
 
 from gateway.s3.chunked import UnverifiedChunks
-from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.errors import S3Error, invalid_request
 
 try:
     from gateway.s3.native_md5 import HAS_SHA256, Hasher
@@ -77,7 +77,7 @@ class ChecksumAlgorithm(StrEnum):
         """Decode a base64 checksum of this algorithm. Raises InvalidRequest if it is invalid."""
         raw = decode_base64(value)
         if raw is None or len(raw) != self.size_bytes:
-            raise S3Error(ErrorCode.INVALID_REQUEST, f"Value for {self.header} header is invalid.")
+            raise invalid_request(f"Value for {self.header} header is invalid.")
         return raw
 
 
@@ -267,10 +267,9 @@ def parse_algorithm(name: str) -> ChecksumAlgorithm:
     """Return the algorithm with this case-insensitive name. Raises InvalidRequest if unknown."""
     algorithm = ALGORITHM_BY_NAME.get(name.strip().upper())
     if algorithm is None:
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
+        raise invalid_request(
             "Checksum algorithm provided is unsupported. Please try again with any of the valid "
-            f"types: [{', '.join(sorted(ALGORITHM_BY_NAME))}]",
+            f"types: [{', '.join(sorted(ALGORITHM_BY_NAME))}]"
         )
     return algorithm
 
@@ -287,10 +286,9 @@ def parse_upload_checksum_headers(
     name = headers.get("x-amz-checksum-algorithm")
     if name is None:
         if kind is not None:
-            raise S3Error(
-                ErrorCode.INVALID_REQUEST,
+            raise invalid_request(
                 "The x-amz-checksum-type header can only be used with the "
-                "x-amz-checksum-algorithm header.",
+                "x-amz-checksum-algorithm header."
             )
         return None
     algorithm = parse_algorithm(name)
@@ -302,10 +300,9 @@ def parse_upload_checksum_headers(
     if (chosen is ChecksumType.FULL_OBJECT and not algorithm.is_crc) or (
         chosen is ChecksumType.COMPOSITE and algorithm is ChecksumAlgorithm.CRC64NVME
     ):
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
+        raise invalid_request(
             f"The {chosen.value} checksum type cannot be used with the "
-            f"{algorithm.text.lower()} checksum algorithm.",
+            f"{algorithm.text.lower()} checksum algorithm."
         )
     return algorithm, chosen
 
@@ -317,9 +314,7 @@ def parse_checksum_type(value: str | None) -> ChecksumType | None:
     try:
         return ChecksumType(value.strip().upper())
     except ValueError:
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST, "Value for x-amz-checksum-type header is invalid."
-        ) from None
+        raise invalid_request("Value for x-amz-checksum-type header is invalid.") from None
 
 
 def parse_checksum_header(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, str] | None:
@@ -332,9 +327,8 @@ def parse_checksum_header(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm
         return None
     values = [name for name in checksum_headers if name not in _OTHER_CHECKSUM_HEADERS]
     if not ALGORITHM_BY_HEADER.keys() >= set(values):
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
-            "The algorithm type you specified in x-amz-checksum- header is invalid.",
+        raise invalid_request(
+            "The algorithm type you specified in x-amz-checksum- header is invalid."
         )
     if len(values) > 1:
         raise _multiple_checksums_error()
@@ -357,17 +351,13 @@ def trailer_algorithm(headers: Mapping[str, str]) -> ChecksumAlgorithm | None:
     names = announced.strip().lower().rstrip(",").split(",")
     algorithms = [ALGORITHM_BY_HEADER.get(name.strip()) for name in names]
     if None in algorithms:
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
-            "The value specified in the x-amz-trailer header is not supported",
-        )
+        raise invalid_request("The value specified in the x-amz-trailer header is not supported")
     if len(algorithms) > 1:
         raise _multiple_checksums_error()
     return algorithms[0]
 
 
 def _multiple_checksums_error() -> S3Error:
-    return S3Error(
-        ErrorCode.INVALID_REQUEST,
-        "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed.",
+    return invalid_request(
+        "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed."
     )

@@ -17,7 +17,7 @@ from gateway.s3.checksums import (
     trailer_algorithm,
 )
 from gateway.s3.chunked import AwsChunkedDecoder, UnverifiedChunks, incomplete_body_error
-from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.errors import ErrorCode, S3Error, invalid_request
 from gateway.s3.headers import parse_digits
 from gateway.s3.signature import (
     STREAMING_SIGNED_TRAILER,
@@ -423,7 +423,7 @@ def declared_checksum(
     """
     in_header = parse_checksum_header(headers)
     if in_header is not None and trailer is not None:
-        raise S3Error(ErrorCode.INVALID_REQUEST, "Expecting a single x-amz-checksum- header")
+        raise invalid_request("Expecting a single x-amz-checksum- header")
     expected: tuple[ChecksumAlgorithm, bytes | None] | None = None
     if in_header is not None:
         expected = in_header[0], in_header[0].decode(in_header[1])
@@ -432,14 +432,10 @@ def declared_checksum(
     sdk_algorithm = headers.get("x-amz-sdk-checksum-algorithm")
     if sdk_algorithm is not None:
         if expected is None:
-            raise S3Error(
-                ErrorCode.INVALID_REQUEST,
+            raise invalid_request(
                 "x-amz-sdk-checksum-algorithm specified, but no corresponding x-amz-checksum-* or "
-                "x-amz-trailer headers were found.",
+                "x-amz-trailer headers were found."
             )
         if expected[0].text != sdk_algorithm.strip().upper():
-            raise S3Error(
-                ErrorCode.INVALID_REQUEST,
-                "Value for x-amz-sdk-checksum-algorithm header is invalid.",
-            )
+            raise invalid_request("Value for x-amz-sdk-checksum-algorithm header is invalid.")
     return expected

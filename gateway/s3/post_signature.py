@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from gateway.s3 import sigv4
 from gateway.s3.authentication import require_temporary_key
-from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
+from gateway.s3.errors import ErrorCode, S3Error, invalid_argument, invalid_value
 from gateway.s3.signature import signature_mismatch_error, signatures_equal
 
 AUTHENTICATION_FIELDS: Final = frozenset(
@@ -84,7 +84,7 @@ def parse_form_signature(
             None,
         )
     if "awsaccesskeyid" in fields or "signature" in fields:
-        raise S3Error(ErrorCode.INVALID_ARGUMENT, "Only one auth mechanism allowed")
+        raise invalid_value("Only one auth mechanism allowed")
     algorithm = _required_field(fields, "X-Amz-Algorithm")
     if algorithm != sigv4.ALGORITHM:
         raise invalid_argument(

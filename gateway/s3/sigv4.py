@@ -18,7 +18,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 import msgspec
 
-from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
+from gateway.s3.errors import ErrorCode, S3Error, invalid_argument, invalid_request
 from gateway.s3.headers import parse_http_date
 from gateway.s3.message import BUCKET_REGION, S3Request
 from gateway.s3.signature import (
@@ -225,10 +225,7 @@ def parse_header(
     if service != SERVICE:
         content_sha256 = UNSIGNED_PAYLOAD
     if content_sha256 is None:
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
-            "Missing required header for this request: x-amz-content-sha256",
-        )
+        raise invalid_request("Missing required header for this request: x-amz-content-sha256")
     _check_content_sha256(content_sha256)
     _check_signed_headers(tuple(headers), signed_headers)
     return UnverifiedSigV4Signature(
@@ -475,7 +472,7 @@ def _missing_field_error(fields: Mapping[str, str]) -> S3Error:
 def _parse_signed_header_names(signed_headers: str) -> tuple[str, ...]:
     names = tuple(signed_headers.split(";", MAX_SIGNED_HEADERS))
     if len(names) > MAX_SIGNED_HEADERS:
-        raise S3Error(ErrorCode.INVALID_REQUEST, "Too many signed headers.")
+        raise invalid_request("Too many signed headers.")
     return names
 
 

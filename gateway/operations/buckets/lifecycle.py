@@ -21,7 +21,7 @@ from gateway.s3.documents.lifecycle import (
     parse_lifecycle,
     rule_element,
 )
-from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
+from gateway.s3.errors import ErrorCode, S3Error, invalid_argument, invalid_request
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import xml_response
 
@@ -90,7 +90,7 @@ async def _put(context: Context, request: S3Request) -> S3Response:
     rules = tuple(_build_rule(context, fields, minimum) for fields in parse_lifecycle(document))
     packed = pack_lifecycle(rules)
     if len(packed) > PACKED_SIZE_BYTES_MAX:
-        raise S3Error(ErrorCode.INVALID_REQUEST, "The lifecycle configuration is too large.")
+        raise invalid_request("The lifecycle configuration is too large.")
 
     await set_bucket_fields(context, request, lifecycle=packed)
     # Terraform checks the default minimum transition size in the response.

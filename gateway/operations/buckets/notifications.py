@@ -32,7 +32,7 @@ from gateway.s3.documents.notification import (
     parse_notifications,
     rule_element,
 )
-from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
+from gateway.s3.errors import invalid_argument, invalid_request, invalid_value
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import xml_response
 from placement.metastore.interface import Txn
@@ -73,16 +73,15 @@ async def _put(context: Context, request: S3Request) -> None:
     await find_bucket(context, request)
     rules = tuple(_build_rule(context, fields) for fields in parsed)
     if has_overlapping_rules(rules):
-        raise S3Error(
-            ErrorCode.INVALID_ARGUMENT,
+        raise invalid_value(
             "Configuration is ambiguously defined. Cannot have overlapping "
             "suffixes in two rules if "
-            "the prefixes are overlapping for the same event type.",
+            "the prefixes are overlapping for the same event type."
         )
     await _check_destinations(context, rules)
     packed = pack_notifications(rules) if rules else b""
     if len(packed) > PACKED_SIZE_BYTES_MAX:
-        raise S3Error(ErrorCode.INVALID_REQUEST, "The notification configuration is too large.")
+        raise invalid_request("The notification configuration is too large.")
 
     def change(record: BucketRecord) -> BucketRecord:
         return msgspec.structs.replace(record, notifications=packed)

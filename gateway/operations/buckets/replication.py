@@ -37,7 +37,7 @@ from gateway.s3.documents.replication import (
     parse_replication,
     rule_element,
 )
-from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
+from gateway.s3.errors import ErrorCode, S3Error, invalid_argument, invalid_request
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import element, xml_response
 from placement.metastore.interface import Put, Txn
@@ -63,9 +63,7 @@ async def _check_destinations(
     """
     targets = {_parse_destination(rule.arn) for rule in rules}
     if len(targets) > 1 and any(rule.priority is None for rule in rules):
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST, "Number of distinct destination bucket ARNs cannot exceed 1"
-        )
+        raise invalid_request("Number of distinct destination bucket ARNs cannot exceed 1")
     if len(targets) > DESTINATIONS_MAX:
         raise S3Error(
             ErrorCode.NOT_IMPLEMENTED,
@@ -75,10 +73,9 @@ async def _check_destinations(
         is_name = REMOTE_NAME_PATTERN.fullmatch(name) is not None
         remote = await context.metadata.remotes.read(name) if is_name else None
         if remote is None or not remote.allows_account(owner):
-            raise S3Error(
-                ErrorCode.INVALID_REQUEST,
+            raise invalid_request(
                 f"No remote store {name!r} is configured for this account. The operator must add "
-                "it first.",
+                "it first."
             )
 
 
@@ -107,13 +104,12 @@ async def _put(context: Context, request: S3Request) -> None:
     earlier = "" if current.replication is None else current.replication.legacy_destination
     packed = pack_replication(Replication(role=role, rules=rules, earlier=earlier))
     if len(packed) > PACKED_SIZE_BYTES_MAX:
-        raise S3Error(ErrorCode.INVALID_REQUEST, "The replication configuration is too large.")
+        raise invalid_request("The replication configuration is too large.")
 
     def change(record: BucketRecord) -> BucketRecord:
         if record.versioning != ENABLED:
-            raise S3Error(
-                ErrorCode.INVALID_REQUEST,
-                "Versioning must be 'Enabled' on the bucket to apply a replication configuration",
+            raise invalid_request(
+                "Versioning must be 'Enabled' on the bucket to apply a replication configuration"
             )
         return msgspec.structs.replace(record, replication=packed)
 

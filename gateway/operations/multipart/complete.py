@@ -82,7 +82,7 @@ from gateway.s3.documents.requests import (
     CompletedPart,
     parse_completed_parts,
 )
-from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
+from gateway.s3.errors import ErrorCode, S3Error, invalid_argument, invalid_request
 from gateway.s3.headers import parse_digits
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import element, xml_response
@@ -161,16 +161,10 @@ def _parse_object_size(headers: Mapping[str, str]) -> int | None:
     if text is None:
         return None
     if re.fullmatch("-[0-9]{1,18}", text):
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
-            f"Value for {_OBJECT_SIZE_HEADER} header is less than zero: '{text}'",
-        )
+        raise invalid_request(f"Value for {_OBJECT_SIZE_HEADER} header is less than zero: '{text}'")
     size_bytes = parse_digits(text, 18)
     if size_bytes is None:
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
-            f"Value for {_OBJECT_SIZE_HEADER} header is invalid: '{text}'",
-        )
+        raise invalid_request(f"Value for {_OBJECT_SIZE_HEADER} header is invalid: '{text}'")
     return size_bytes
 
 
@@ -198,10 +192,9 @@ def assemble_object_from_parts(
     _check_object_checksum(params, upload, checksum)
     _check_part_checksums(params, upload, chosen)
     if params.size_bytes is not None and params.size_bytes != size_bytes:
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
+        raise invalid_request(
             f"The provided '{_OBJECT_SIZE_HEADER}' header value {params.size_bytes} does not match what "
-            f"was computed: {size_bytes}",
+            f"was computed: {size_bytes}"
         )
     return AssembledObject(
         parts=tuple(
@@ -273,10 +266,9 @@ def _check_object_checksum(
 ) -> None:
     """Check the client's object checksum and checksum type against the computed ones."""
     if params.checksum_type is not None and params.checksum_type.value != computed.type:
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
+        raise invalid_request(
             f"The upload was created using the {computed.type} checksum mode. The complete request "
-            "must use the same checksum mode.",
+            "must use the same checksum mode."
         )
     if params.checksum is None:
         return
@@ -284,10 +276,9 @@ def _check_object_checksum(
     if algorithm.text != computed.algorithm:
         if not upload.checksum_algorithm:
             return  # AWS ignores a checksum that the upload was not created with.
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
+        raise invalid_request(
             "Checksum Type mismatch occurred, expected checksum Type: "
-            f"{upload.checksum_algorithm.lower()}, actual checksum Type: {algorithm.text.lower()}",
+            f"{upload.checksum_algorithm.lower()}, actual checksum Type: {algorithm.text.lower()}"
         )
     value, _, parts = text.strip().partition("-")
     if decode_base64(value) != computed.value or (parts and parts != str(computed.parts)):
@@ -307,12 +298,11 @@ def _check_part_checksums(
     )
     for claimed, listed, entry in zip(params.parts, params.listed, chosen, strict=True):
         if is_required and upload_algorithm.element not in claimed.checksums:
-            raise S3Error(
-                ErrorCode.INVALID_REQUEST,
+            raise invalid_request(
                 f"The upload was created using a {upload_algorithm.text.lower()} "
                 "checksum. The complete request "
                 "must include the checksum for each part. It was missing for part "
-                f"{listed.number} in the request.",
+                f"{listed.number} in the request."
             )
         for name, text in claimed.checksums.items():
             algorithm = ALGORITHM_BY_ELEMENT[name]

@@ -57,7 +57,7 @@ from gateway.s3.checksums import (
     encode_base64,
     parse_upload_checksum_headers,
 )
-from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.errors import invalid_request
 from gateway.s3.headers import quote_etag
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import element, xml_response
@@ -145,10 +145,9 @@ def _check_part_algorithm(upload: UploadRecord, sent: ChecksumAlgorithm | None) 
     if sent is algorithm or (sent is None and optional):
         return
     actual = "null" if sent is None else sent.text.lower()
-    raise S3Error(
-        ErrorCode.INVALID_REQUEST,
+    raise invalid_request(
         "Checksum Type mismatch occurred, expected checksum Type: "
-        f"{algorithm.text.lower()}, actual checksum Type: {actual}",
+        f"{algorithm.text.lower()}, actual checksum Type: {actual}"
     )
 
 

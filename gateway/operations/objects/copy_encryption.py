@@ -34,7 +34,7 @@ from gateway.operations.objects.put_object import OBJECT_SIZE_BYTES_MAX, build_c
 from gateway.operations.objects.ranges import stream_range
 from gateway.operations.storage_class import source_uses_same_scheme
 from gateway.s3.checksums import ChecksumAlgorithm, Digests
-from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.errors import invalid_request
 
 
 class CopyPlan(NamedTuple):
@@ -91,10 +91,9 @@ async def plan_copy(
     if shares and has_same_encryption(decode_envelope(source.encryption), settings):
         return CopyPlan(decryption_key, None, rewrites=False)
     if is_too_large:
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
+        raise invalid_request(
             "The specified copy source is larger than the maximum allowable size for a copy "
-            f"source: {OBJECT_SIZE_BYTES_MAX}",
+            f"source: {OBJECT_SIZE_BYTES_MAX}"
         )
     encryption_key = None if settings is None else await generate_encryption_key(context, settings)
     return CopyPlan(decryption_key, encryption_key, rewrites=True)

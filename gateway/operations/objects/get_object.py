@@ -36,7 +36,7 @@ from gateway.operations.objects.versions import (
     response_version_id,
     version_headers,
 )
-from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.errors import ErrorCode, S3Error, invalid_request
 from gateway.s3.headers import ByteRange, if_range_matches, parse_range, response_overrides
 from gateway.s3.message import Principal, ResponseStream, S3Request, S3Response
 from placement.runtime.stages import next_stage, require_task
@@ -84,10 +84,7 @@ def _decode_request(request: S3Request) -> ReadObjectInput:
         version = parse_version_parameter(request)
         overrides = response_overrides(query) or None
         if "partNumber" in query and "range" in headers:
-            raise S3Error(
-                ErrorCode.INVALID_REQUEST,
-                "Cannot specify both Range header and partNumber query parameter",
-            )
+            raise invalid_request("Cannot specify both Range header and partNumber query parameter")
         if "partNumber" in query:
             part_number = parse_part_number(query["partNumber"])
     text = headers.get("range")

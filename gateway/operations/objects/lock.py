@@ -23,7 +23,7 @@ from gateway.operations.objects.metadata_update import update_version_record
 from gateway.operations.objects.versions import ObjectTarget, decode_object_target, find_version
 from gateway.s3.documents.lock import parse_legal_hold, parse_lock_configuration, parse_retention
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
-from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.errors import ErrorCode, S3Error, invalid_request
 from gateway.s3.headers import format_iso8601
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import element, xml_response
@@ -109,7 +109,7 @@ async def _find_lockable_version(
         context, target.bucket, target.key, target.principal, target.version, changing=changing
     )
     if not entry.record.object_lock:
-        raise S3Error(ErrorCode.INVALID_REQUEST, "Bucket is missing Object Lock Configuration")
+        raise invalid_request("Bucket is missing Object Lock Configuration")
     return entry, current
 
 

@@ -7,7 +7,7 @@ from gateway.domain.object_lock import MODES, UNLOCKED, ObjectLock, Retention, d
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord, UploadRecord
 from gateway.operations.objects.headers import Headers
-from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
+from gateway.s3.errors import invalid_argument, invalid_request
 from gateway.s3.headers import format_iso8601, parse_iso8601
 from gateway.s3.message import Principal
 from placement.runtime.clock import Clock
@@ -60,7 +60,7 @@ def resolve_version_lock(bucket: BucketRecord, requested: ObjectLock, clock: Clo
     """
     if not bucket.object_lock:
         if requested.retention is not None or requested.is_held:
-            raise S3Error(ErrorCode.INVALID_REQUEST, "Bucket is missing ObjectLockConfiguration")
+            raise invalid_request("Bucket is missing ObjectLockConfiguration")
         return UNLOCKED
     if requested.retention is None:
         return ObjectLock(_default_retention(bucket, clock), requested.legal_hold)
@@ -104,11 +104,10 @@ def require_checksum_if_locked(
     error message.
     """
     if not has_checksum and lock != UNLOCKED:
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
+        raise invalid_request(
             "Content-MD5 OR x-amz-checksum- HTTP header is required for "
             f"{operation_name} requests with Object "
-            "Lock parameters",
+            "Lock parameters"
         )
 
 

@@ -14,7 +14,7 @@ from gateway.s3.elements import (
     parse_document,
     text_of,
 )
-from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.errors import ErrorCode, S3Error, invalid_value
 from gateway.s3.xml import boolean_element, element
 
 _REQUIRED_ELEMENTS: Final = frozenset(
@@ -66,7 +66,7 @@ def parse_inventory(
     if text_of(parts["Id"]) != configuration_id:
         raise S3Error(ErrorCode.ID_MISMATCH)
     if not _CONFIGURATION_ID_PATTERN.fullmatch(configuration_id):
-        raise S3Error(ErrorCode.INVALID_ARGUMENT, "The configuration ID is invalid.")
+        raise invalid_value("The configuration ID is invalid.")
     return {
         "id": configuration_id,
         "is_enabled": parse_boolean(text_of(parts["IsEnabled"])),
@@ -88,7 +88,7 @@ def _parse_choice(text: str, known: tuple[str, ...]) -> str:
 
 def _check_text_size(text: str, size_bytes_max: int) -> str:
     if len(text.encode()) > size_bytes_max:
-        raise S3Error(ErrorCode.INVALID_ARGUMENT, f"{text[:20]}… is too long.")
+        raise invalid_value(f"{text[:20]}… is too long.")
     return text
 
 

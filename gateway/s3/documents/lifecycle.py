@@ -18,7 +18,7 @@ from gateway.s3.elements import (
     parse_document,
     text_of,
 )
-from gateway.s3.errors import ErrorCode, S3Error, invalid_value
+from gateway.s3.errors import ErrorCode, S3Error, invalid_request, invalid_value
 from gateway.s3.headers import format_iso8601
 from gateway.s3.xml import element
 
@@ -120,9 +120,7 @@ def _parse_rule(node: "etree._Element") -> LifecycleFields:
     else:
         rule.update(prefix=text_of(parts["Prefix"]), bare_prefix=True)
     if not transitions and parts.keys().isdisjoint(_ACTIONS):
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST, "At least one action needs to be specified in a rule"
-        )
+        raise invalid_request("At least one action needs to be specified in a rule")
     if "Expiration" in parts:
         rule.update(_parse_expiration(parts["Expiration"]))
     if "NoncurrentVersionExpiration" in parts:
@@ -156,9 +154,8 @@ def _split_rule(node: "etree._Element") -> tuple[dict[str, "etree._Element"], Li
         if len(transitions) > TRANSITIONS_MAX:
             raise malformed_xml(f"a Rule may contain at most {TRANSITIONS_MAX} {name} elements")
         if len({transition["storage_class"] for transition in transitions}) != len(transitions):
-            raise S3Error(
-                ErrorCode.INVALID_REQUEST,
-                f"'StorageClass' must be different for '{name}' actions in same 'Rule'",
+            raise invalid_request(
+                f"'StorageClass' must be different for '{name}' actions in same 'Rule'"
             )
     return once, {field: tuple(transitions) for field, transitions in fields.items()}
 
@@ -208,10 +205,9 @@ def _reject_invalid_combinations(rule: LifecycleFields) -> None:
     if transitions and "expire_at_ms" in rule:
         dated.add(True)
     if len(dated) > 1:
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
+        raise invalid_request(
             "Found mixed 'Date' and 'Days' based Expiration and Transition actions in lifecycle "
-            f"rule for prefix '{rule.get('prefix', '')}'",
+            f"rule for prefix '{rule.get('prefix', '')}'"
         )
     sized = {"size_above_bytes", "size_below_bytes"} & rule.keys()
     for field, action in (
@@ -220,11 +216,9 @@ def _reject_invalid_combinations(rule: LifecycleFields) -> None:
         ("marker_days", "DelMarkerExpiration"),
     ):
         if field in rule and rule.get("tags"):
-            raise S3Error(ErrorCode.INVALID_REQUEST, f"{action} cannot be specified with Tags.")
+            raise invalid_request(f"{action} cannot be specified with Tags.")
         if field != "expire_lone_markers" and field in rule and sized:
-            raise S3Error(
-                ErrorCode.INVALID_REQUEST, f"{action} cannot be specified with Object Size."
-            )
+            raise invalid_request(f"{action} cannot be specified with Object Size.")
 
 
 def _parse_conditions(nodes: list["etree._Element"]) -> LifecycleFields:
@@ -243,12 +237,11 @@ def _parse_conditions(nodes: list["etree._Element"]) -> LifecycleFields:
             raise malformed_xml(f"{name} is specified twice")
         fields[field] = value
     if len({key for key, _ in tags}) != len(tags):
-        raise S3Error(ErrorCode.INVALID_REQUEST, "Duplicate Tag Keys are not allowed.")
+        raise invalid_request("Duplicate Tag Keys are not allowed.")
     minimum, bound = fields.get("size_above_bytes"), fields.get("size_below_bytes")
     if minimum is not None and bound is not None and minimum >= bound:
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
-            "'ObjectSizeLessThan' has to be a value greater than 'ObjectSizeGreaterThan'.",
+        raise invalid_request(
+            "'ObjectSizeLessThan' has to be a value greater than 'ObjectSizeGreaterThan'."
         )
     return {**fields, "tags": tuple(tags)}
 

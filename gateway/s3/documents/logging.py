@@ -9,7 +9,7 @@ from gateway.s3.elements import (
     parse_document,
     text_of,
 )
-from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.errors import ErrorCode, S3Error, invalid_value
 from gateway.s3.xml import element
 
 _PREFIX_LENGTH_MAX: Final = 800
@@ -44,7 +44,7 @@ def parse_logging(text: bytes) -> LoggingFields | None:
         )
     prefix = text_of(parts["TargetPrefix"])
     if len(prefix.encode()) > _PREFIX_LENGTH_MAX:
-        raise S3Error(ErrorCode.INVALID_ARGUMENT, "The TargetPrefix is too long.")
+        raise invalid_value("The TargetPrefix is too long.")
     fields = {"bucket": text_of(parts["TargetBucket"]).strip(), "prefix": prefix}
     if "TargetObjectKeyFormat" not in parts:
         return fields

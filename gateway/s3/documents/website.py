@@ -12,7 +12,7 @@ from gateway.s3.elements import (
     name_of,
     parse_document,
 )
-from gateway.s3.errors import ErrorCode, S3Error, invalid_value
+from gateway.s3.errors import invalid_request, invalid_value
 from gateway.s3.xml import element, optional_element
 
 WEBSITE_DOCUMENT_LIMIT_BYTES: Final = 128 * 1024
@@ -65,10 +65,9 @@ def parse_website(text: bytes) -> WebsiteFields:
         if any(name_of(rule) != "RoutingRule" for rule in rules):
             raise malformed_xml("RoutingRules may contain only RoutingRule elements")
         if len(rules) > RULES_MAX:
-            raise S3Error(
-                ErrorCode.INVALID_REQUEST,
+            raise invalid_request(
                 f"{len(rules)} routing rules provided, the number of routing rules in a website "
-                f"configuration is limited to {RULES_MAX}.",
+                f"configuration is limited to {RULES_MAX}."
             )
         website["rules"] = [_parse_rule(rule) for rule in rules]
     return website
@@ -95,10 +94,7 @@ def _parse_rule(node: "etree._Element") -> WebsiteFields:
     if not texts:
         raise malformed_xml("a Redirect must not be empty")
     if "ReplaceKeyPrefixWith" in texts and "ReplaceKeyWith" in texts:
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
-            "You can only define ReplaceKeyPrefix or ReplaceKey but not both.",
-        )
+        raise invalid_request("You can only define ReplaceKeyPrefix or ReplaceKey but not both.")
     redirect = _parse_redirect_target(texts)
     if "HttpRedirectCode" in texts:
         redirect["code"] = _parse_status(texts["HttpRedirectCode"], _REDIRECT_CODES)
@@ -112,11 +108,10 @@ def _parse_rule(node: "etree._Element") -> WebsiteFields:
 def _parse_redirect_target(texts: dict[str, str]) -> WebsiteFields:
     protocol, host = texts.get("Protocol", ""), texts.get("HostName", "")
     if protocol not in ("", "http", "https"):
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
+        raise invalid_request(
             "Invalid protocol, protocol can be http or https. If not defined the "
             "protocol will be selected "
-            "automatically.",
+            "automatically."
         )
     if _CONTROL_OR_SPACE_PATTERN.search(host) or not host.isascii():
         raise malformed_xml("HostName is not a valid host name")
@@ -141,10 +136,9 @@ _ERROR_CODES: Final = _StatusCodes(
 
 def _parse_status(text: str, codes: _StatusCodes) -> int:
     if _STATUS_CODE_PATTERN.fullmatch(text) is None or int(text) not in codes.valid:
-        raise S3Error(
-            ErrorCode.INVALID_REQUEST,
+        raise invalid_request(
             f"The provided HTTP {codes.kind} code ({text}) is not valid. Valid codes are "
-            f"{codes.description}.",
+            f"{codes.description}."
         )
     return int(text)
 
