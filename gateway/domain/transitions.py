@@ -50,13 +50,12 @@ def current_transition_target(
     `storage_class` is its present class, with "" for STANDARD.
     """
     due: list[tuple[int, str]] = []
-    for rule, moves in _matching_transitions(rules, key, tags, size_bytes):
-        for move in moves:
-            at_ms = move.at_ms
-            if at_ms is None:
-                at_ms = midnight_after_days_ms(modified_ms, move.days, day_ms)
-            if at_ms <= now_ms and _is_large_enough(rule, move.storage_class, size_bytes):
-                due.append((at_ms, move.storage_class))
+    for move in _matching_transitions(rules, key, tags, size_bytes):
+        at_ms = move.at_ms
+        if at_ms is None:
+            at_ms = midnight_after_days_ms(modified_ms, move.days, day_ms)
+        if at_ms <= now_ms:
+            due.append((at_ms, move.storage_class))
     return _choose_target(due, storage_class)
 
 
@@ -78,25 +77,20 @@ def noncurrent_transition_target(
     versions of the key.
     """
     due: list[tuple[int, str]] = []
-    for rule, moves in _matching_transitions(rules, key, tags, size_bytes, noncurrent=True):
-        for move in moves:
-            at_ms = midnight_after_days_ms(succeeded_ms, move.days, day_ms)
-            if (
-                at_ms <= now_ms
-                and newer >= move.kept
-                and _is_large_enough(rule, move.storage_class, size_bytes)
-            ):
-                due.append((at_ms, move.storage_class))
+    for move in _matching_transitions(rules, key, tags, size_bytes, noncurrent=True):
+        at_ms = midnight_after_days_ms(succeeded_ms, move.days, day_ms)
+        if at_ms <= now_ms and newer >= move.kept:
+            due.append((at_ms, move.storage_class))
     return _choose_target(due, storage_class)
 
 
 def _matching_transitions(
     rules: LifecycleRules, key: str, tags: Tags, size_bytes: int, *, noncurrent: bool = False
-) -> Iterator[tuple[LifecycleRule, tuple[Transition, ...]]]:
+) -> Iterator[Transition]:
     for rule in rules:
         moves = rule.noncurrent_transitions if noncurrent else rule.transitions
         if moves and rule_matches(rule, key, tags, size_bytes):
-            yield rule, moves
+            yield from (m for m in moves if _is_large_enough(rule, m.storage_class, size_bytes))
 
 
 def _is_large_enough(rule: LifecycleRule, target: str, size_bytes: int) -> bool:
