@@ -20,7 +20,6 @@ from gateway.s3.documents.cors import (
     CORS_DOCUMENT_LIMIT_BYTES,
     HEADER_NAME,
     METHODS,
-    CorsRuleDocument,
     parse_cors,
     rule_element,
 )
@@ -36,14 +35,14 @@ _REQUESTED_HEADERS: Final = "access-control-request-headers"
 
 
 async def _put_cors(context: Context, request: S3Request) -> None:
-    rules = tuple(CorsRule(**rule._asdict()) for rule in parse_cors(required_document(request)))
+    rules = tuple(CorsRule(**rule) for rule in parse_cors(required_document(request)))
     await set_bucket_fields(context, request, cors=pack_cors(rules) if rules else b"")
 
 
 def _render_cors(entry: BucketEntry) -> S3Response:
     if not (rules := entry.cors):
         raise S3Error(ErrorCode.NO_SUCH_CORS, details={"BucketName": entry.name})
-    elements = [rule_element(CorsRuleDocument(**msgspec.structs.asdict(rule))) for rule in rules]
+    elements = [rule_element(msgspec.structs.asdict(rule)) for rule in rules]
     return xml_response("CORSConfiguration", elements)
 
 

@@ -1,5 +1,7 @@
 """PutBucketEncryption, GetBucketEncryption and DeleteBucketEncryption."""
 
+import msgspec
+
 from gateway.context import Context
 from gateway.domain.encryption import parse_default_encryption
 from gateway.metadata.records import BucketEncryption
@@ -16,12 +18,7 @@ async def _put(context: Context, request: S3Request) -> None:
     document = parse_encryption(request.document)
     await find_bucket(context, request)
     rule = parse_default_encryption(*document)
-    stored = BucketEncryption(
-        algorithm=rule.algorithm,
-        key_id=rule.key_id,
-        bucket_key=rule.bucket_key,
-        blocked=rule.blocked,
-    )
+    stored = BucketEncryption(**msgspec.structs.asdict(rule))
     await set_bucket_fields(context, request, encryption=stored)
 
 

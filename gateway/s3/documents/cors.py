@@ -1,7 +1,7 @@
 """Parses, validates and renders the XML body of PutBucketCors."""
 
 import re
-from typing import Final, NamedTuple
+from typing import Any, Final
 
 from lxml import etree
 
@@ -22,19 +22,11 @@ HEADER_NAME: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _MAX_AGE_PATTERN: Final = re.compile(r"-?[0-9]{1,10}")
 _MAX_AGE_LIMIT_SECONDS: Final = 2**31 - 1
 
-
-class CorsRuleDocument(NamedTuple):
-    """One CORSRule element of a CORS configuration."""
-
-    origins: tuple[str, ...]
-    methods: tuple[str, ...]
-    headers: tuple[str, ...]
-    expose: tuple[str, ...]
-    max_age_seconds: int | None
-    id: str
+CorsFields = dict[str, Any]
+"""Keyword arguments for `gateway.domain.cors.CorsRule`."""
 
 
-def parse_cors(text: bytes) -> tuple[CorsRuleDocument, ...]:
+def parse_cors(text: bytes) -> tuple[CorsFields, ...]:
     """Parse the rules of a CORSConfiguration. Raises MalformedXML or InvalidRequest."""
     nodes = list(parse_document(text, "CORSConfiguration"))
     if not nodes or any(name_of(node) != "CORSRule" for node in nodes):
@@ -46,7 +38,7 @@ def parse_cors(text: bytes) -> tuple[CorsRuleDocument, ...]:
     return tuple(_parse_rule(node) for node in nodes)
 
 
-def _parse_rule(node: "etree._Element") -> CorsRuleDocument:
+def _parse_rule(node: "etree._Element") -> CorsFields:
     lists: dict[str, list[str]] = {name: [] for name in _REPEATABLE_ELEMENTS}
     singles: dict[str, str] = {}
     for child in node:
@@ -63,14 +55,14 @@ def _parse_rule(node: "etree._Element") -> CorsRuleDocument:
     _validate_rule_values(lists)
     if len(singles.get("ID", "")) > ID_LENGTH_MAX:
         raise invalid_request(f"ID length should not exceed allowed limit of {ID_LENGTH_MAX}")
-    return CorsRuleDocument(
-        tuple(lists["AllowedOrigin"]),
-        tuple(lists["AllowedMethod"]),
-        tuple(lists["AllowedHeader"]),
-        tuple(lists["ExposeHeader"]),
-        _parse_max_age(singles.get("MaxAgeSeconds")),
-        singles.get("ID", ""),
-    )
+    return {
+        "origins": tuple(lists["AllowedOrigin"]),
+        "methods": tuple(lists["AllowedMethod"]),
+        "headers": tuple(lists["AllowedHeader"]),
+        "expose": tuple(lists["ExposeHeader"]),
+        "max_age_seconds": _parse_max_age(singles.get("MaxAgeSeconds")),
+        "id": singles.get("ID", ""),
+    }
 
 
 def _validate_rule_values(lists: dict[str, list[str]]) -> None:
@@ -104,12 +96,12 @@ def _parse_max_age(text: str | None) -> int | None:
     return int(text)
 
 
-def rule_element(rule: CorsRuleDocument) -> str:
-    parts = [element("ID", rule.id)] if rule.id else []
-    parts += [element("AllowedHeader", value) for value in rule.headers]
-    parts += [element("AllowedMethod", value) for value in rule.methods]
-    parts += [element("AllowedOrigin", value) for value in rule.origins]
-    parts += [element("ExposeHeader", value) for value in rule.expose]
-    if rule.max_age_seconds is not None:
-        parts.append(element("MaxAgeSeconds", str(rule.max_age_seconds)))
+def rule_element(rule: CorsFields) -> str:
+    parts = [element("ID", rule["id"])] if rule["id"] else []
+    parts += [element("AllowedHeader", value) for value in rule["headers"]]
+    parts += [element("AllowedMethod", value) for value in rule["methods"]]
+    parts += [element("AllowedOrigin", value) for value in rule["origins"]]
+    parts += [element("ExposeHeader", value) for value in rule["expose"]]
+    if rule["max_age_seconds"] is not None:
+        parts.append(element("MaxAgeSeconds", str(rule["max_age_seconds"])))
     return f"<CORSRule>{''.join(parts)}</CORSRule>"

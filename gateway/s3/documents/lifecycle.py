@@ -125,10 +125,10 @@ def _parse_rule(node: "etree._Element") -> LifecycleFields:
         rule.update(_parse_expiration(parts["Expiration"]))
     if "NoncurrentVersionExpiration" in parts:
         rule.update(_parse_noncurrent_expiration(parts["NoncurrentVersionExpiration"]))
-    if "AbortIncompleteMultipartUpload" in parts:
-        rule.update(_parse_abort_upload(parts["AbortIncompleteMultipartUpload"]))
+    if (abort := parts.get("AbortIncompleteMultipartUpload")) is not None:
+        rule["abort_days"] = _parse_required_days(abort, "DaysAfterInitiation")
     if "DelMarkerExpiration" in parts:
-        rule.update(_parse_marker_expiration(parts["DelMarkerExpiration"]))
+        rule["marker_days"] = _parse_required_days(parts["DelMarkerExpiration"], "Days")
     rule.update(transitions)
     _reject_invalid_combinations(rule)
     return rule
@@ -320,19 +320,12 @@ def _parse_newer_versions(node: "etree._Element") -> int:
     return newer_versions
 
 
-def _parse_abort_upload(node: "etree._Element") -> LifecycleFields:
-    parts = children_of(node, frozenset({"DaysAfterInitiation"}))
+def _parse_required_days(action: "etree._Element", name: str) -> int:
+    """Parse an action whose only child, `name`, is a number of days."""
+    parts = children_of(action, (name,))
     if not parts:
-        raise malformed_xml("AbortIncompleteMultipartUpload must contain DaysAfterInitiation")
-    days = _parse_days(parts["DaysAfterInitiation"], "AbortIncompleteMultipartUpload")
-    return {"abort_days": days}
-
-
-def _parse_marker_expiration(node: "etree._Element") -> LifecycleFields:
-    parts = children_of(node, frozenset({"Days"}))
-    if not parts:
-        raise malformed_xml("DelMarkerExpiration must contain Days")
-    return {"marker_days": _parse_days(parts["Days"], "DelMarkerExpiration")}
+        raise malformed_xml(f"{name_of(action)} must contain {name}")
+    return _parse_days(parts[name], name_of(action))
 
 
 def _optional_element(name: str, value: int | None) -> str:

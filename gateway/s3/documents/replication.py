@@ -109,7 +109,7 @@ def _parse_rule(node: "etree._Element") -> ReplicationFields:
         **_parse_v2_elements(parts, tagged=bool(chosen["tags"])),
         **_parse_destination(parts["Destination"]),
         "disabled": _parse_disabled_settings(parts),
-        "existing": _parse_existing_objects(parts),
+        "existing": _parse_setting_status(parts, _EXISTING_OBJECTS_ELEMENT),
     }
 
 
@@ -135,10 +135,7 @@ def _parse_v2_elements(parts: dict[str, "etree._Element"], *, tagged: bool) -> R
     priority = text_of(parts["Priority"]).strip()
     if _PRIORITY_PATTERN.fullmatch(priority) is None or int(priority) > _PRIORITY_MAX:
         raise malformed_xml(f"Priority must be an integer from 0 to {_PRIORITY_MAX}")
-    markers = children_of(parts["DeleteMarkerReplication"], ("Status",))
-    if not markers:
-        raise malformed_xml("DeleteMarkerReplication must contain a Status")
-    replicates_markers = _is_enabled(markers["Status"])
+    replicates_markers = _parse_setting_status(parts, "DeleteMarkerReplication")
     if replicates_markers and tagged:
         raise invalid_request(
             "Delete marker replication is not supported if any Tag filter is "
@@ -196,12 +193,13 @@ def _not_implemented(name: str) -> S3Error:
     return S3Error(ErrorCode.NOT_IMPLEMENTED, f"Replication with {name} is not implemented.")
 
 
-def _parse_existing_objects(parts: dict[str, "etree._Element"]) -> bool | None:
-    if _EXISTING_OBJECTS_ELEMENT not in parts:
+def _parse_setting_status(parts: dict[str, "etree._Element"], name: str) -> bool | None:
+    """Return whether a setting that contains only a Status is enabled, or None if it is absent."""
+    if name not in parts:
         return None
-    children = children_of(parts[_EXISTING_OBJECTS_ELEMENT], ("Status",))
+    children = children_of(parts[name], ("Status",))
     if not children:
-        raise malformed_xml(f"{_EXISTING_OBJECTS_ELEMENT} must contain a Status")
+        raise malformed_xml(f"{name} must contain a Status")
     return _is_enabled(children["Status"])
 
 

@@ -118,7 +118,7 @@ def test_rules_round_trip_through_xml_and_storage() -> None:
     )
     read = parse_cors(_document(_rule(more=more), _rule("http://&lt;")))
     assert parse_cors(_document(*map(rule_element, read))) == read
-    rules = tuple(CorsRule(**rule._asdict()) for rule in read)
+    rules = tuple(CorsRule(**rule) for rule in read)
     assert unpack_cors(pack_cors(rules), "b") == rules
 
 
