@@ -12,12 +12,18 @@ def _growth(metric: str) -> Query:
     )
 
 
-def _used_fraction(metric: str, limit: str) -> Query:
-    used, allowed = (
-        _SELECTED_BUCKETS.max(metric, by="bucket"),
-        _SELECTED_BUCKETS.max(limit, by="bucket"),
+def _quota_panel(title: str, description: str, metric: str, limit: str) -> Panel:
+    used = _SELECTED_BUCKETS.max(metric, by="bucket")
+    allowed = _SELECTED_BUCKETS.max(limit, by="bucket")
+    return Panel(
+        title=title,
+        description=description,
+        queries=(Query(f"{used} / {allowed}", used.legend),),
+        unit="percentunit",
+        kind=PanelType.BARS,
+        width=12,
+        maximum=1,
     )
-    return Query(f"{used} / {allowed}", used.legend)
 
 
 def _history_panel(title: str, description: str, metric: str, unit: str = "short") -> Panel:
@@ -79,29 +85,17 @@ BUCKETS = Dashboard(
         Row(
             "Quotas",
             (
-                Panel(
-                    title="Size quota used",
-                    description="Shows only buckets with a size quota. At 100%, writes are "
-                    "rejected.",
-                    queries=(
-                        _used_fraction("ostraka_bucket_size_bytes", "ostraka_bucket_quota_bytes"),
-                    ),
-                    unit="percentunit",
-                    kind=PanelType.BARS,
-                    width=12,
-                    maximum=1,
+                _quota_panel(
+                    "Size quota used",
+                    "Shows only buckets with a size quota. At 100%, writes are rejected.",
+                    "ostraka_bucket_size_bytes",
+                    "ostraka_bucket_quota_bytes",
                 ),
-                Panel(
-                    title="Object quota used",
-                    description="Shows only buckets with an object quota. At 100%, new objects are "
-                    "rejected.",
-                    queries=(
-                        _used_fraction("ostraka_bucket_objects", "ostraka_bucket_quota_objects"),
-                    ),
-                    unit="percentunit",
-                    kind=PanelType.BARS,
-                    width=12,
-                    maximum=1,
+                _quota_panel(
+                    "Object quota used",
+                    "Shows only buckets with an object quota. At 100%, new objects are rejected.",
+                    "ostraka_bucket_objects",
+                    "ostraka_bucket_quota_objects",
                 ),
             ),
         ),

@@ -8,6 +8,14 @@ FLUSH_MATCHER = 'operation="flush"'
 _UNAVAILABLE_DRIVES = _SELECTED_DRIVES.where('state!~"up|recovering"')
 
 
+def _mean_per_commit(total: str) -> Query:
+    return STORE.mean(total, "ostraka_commits_total", by="kind")
+
+
+def operation_rate(drives: Selector, *, by: str) -> Query:
+    return drives.sum_rate("ostraka_shard_operations_total", by=by)
+
+
 def mean_latency(drives: Selector, *, by: str) -> Query:
     return drives.mean(
         "ostraka_shard_operation_seconds_total", "ostraka_shard_operations_total", by=by
@@ -77,17 +85,13 @@ DRIVES = Dashboard(
                 Panel(
                     title="Operations by drive",
                     description="Shard operations of all types per second.",
-                    queries=(
-                        _SELECTED_DRIVES.sum_rate("ostraka_shard_operations_total", by="drive"),
-                    ),
+                    queries=(operation_rate(_SELECTED_DRIVES, by="drive"),),
                     unit="ops",
                 ),
                 Panel(
                     title="Operations by type",
                     description="Shard operations per second on the selected drives.",
-                    queries=(
-                        _SELECTED_DRIVES.sum_rate("ostraka_shard_operations_total", by="operation"),
-                    ),
+                    queries=(operation_rate(_SELECTED_DRIVES, by="operation"),),
                     unit="ops",
                 ),
                 Panel(
@@ -136,20 +140,12 @@ DRIVES = Dashboard(
                 Panel(
                     title="Writes per commit",
                     description="Average number of writes that share one flush.",
-                    queries=(
-                        STORE.mean(
-                            "ostraka_commit_members_total", "ostraka_commits_total", by="kind"
-                        ),
-                    ),
+                    queries=(_mean_per_commit("ostraka_commit_members_total"),),
                 ),
                 Panel(
                     title="Mean commit latency",
                     description="Time from the start of a group commit to the end of its flush.",
-                    queries=(
-                        STORE.mean(
-                            "ostraka_commit_seconds_total", "ostraka_commits_total", by="kind"
-                        ),
-                    ),
+                    queries=(_mean_per_commit("ostraka_commit_seconds_total"),),
                     unit="s",
                 ),
             ),

@@ -104,7 +104,6 @@ ETCD = Dashboard(
                             f" unless {STORE.max('ostraka_postgres_in_use')} > 0"
                         ),
                     ),
-                    unit="short",
                     kind=PanelType.NUMBER,
                     width=4,
                 ),

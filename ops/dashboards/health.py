@@ -1,12 +1,18 @@
 """The main dashboard: durability, capacity, client errors and repairs."""
 
-from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Threshold
+from ops.dashboards.model import GREEN_FROM_TWO, Dashboard, Panel, PanelType, Query, Row, Threshold
 from ops.dashboards.queries import STORE, aggregate
 
 _PARITY_SELECTOR = STORE.where('kind="parity"')
 _CAPACITY = aggregate("sum", STORE.max("ostraka_drive_capacity_bytes", by="job, drive"), "capacity")
 _FREE_BYTES = aggregate("sum", STORE.max("ostraka_drive_free_bytes", by="job, drive"), "free")
-RED_AT_ZERO = (Threshold(None, "red"), Threshold(1, "orange"), Threshold(2, "green"))
+_GARBAGE = STORE.max("ostraka_garbage_pending", "garbage")
+_GARBAGE_LIMIT = STORE.max("ostraka_garbage_slowed_from")
+_REQUESTS = STORE.sum_rate("ostraka_requests_total")
+_FAILED = STORE.where('code=~"InternalError|ServiceUnavailable|SlowDown|5.."')
+_SERVER_ERRORS = aggregate(
+    "sum", f"{_FAILED.rate('ostraka_requests_total')} or 0 * {STORE.rate('ostraka_requests_total')}"
+)
 GREEN_AT_ZERO = (Threshold(None, "green"), Threshold(1, "orange"))
 
 
@@ -20,6 +26,10 @@ def _tolerance_panel(title: str, description: str, metric: str, unit: str = "sho
         width=12,
         height=5,
     )
+
+
+def _by_background_job(metric: str) -> Query:
+    return STORE.max(metric, "{{duty}}, {{unit}}", by="job, duty, unit")
 
 
 def _only_positive_values(query: Query) -> Query:
@@ -41,7 +51,6 @@ HEALTH = Dashboard(
                     queries=(
                         _only_positive_values(STORE.max("ostraka_health_state", by="job, state")),
                     ),
-                    width=8,
                 ),
                 Panel(
                     title="Problems",
@@ -54,14 +63,12 @@ HEALTH = Dashboard(
                             "{{problem}}",
                         ),
                     ),
-                    width=8,
                 ),
                 Panel(
                     title="Failures tolerated",
                     description="How many more drives, machines, zones and etcd members can fail."
                     " Negative when too many have failed.",
                     queries=(STORE.min("ostraka_tolerance", by="job, domain"),),
-                    width=8,
                 ),
                 Panel(
                     title="Canary",
@@ -102,7 +109,7 @@ HEALTH = Dashboard(
                     kind=PanelType.NUMBER,
                     width=6,
                     height=5,
-                    thresholds=RED_AT_ZERO,
+                    thresholds=GREEN_FROM_TWO,
                 ),
                 Panel(
                     title="Configured tolerance",
@@ -247,22 +254,14 @@ HEALTH = Dashboard(
                 Panel(
                     title="Requests",
                     description="Requests per second.",
-                    queries=(STORE.sum_rate("ostraka_requests_total"),),
+                    queries=(_REQUESTS,),
                     unit="reqps",
                 ),
                 Panel(
                     title="Server error rate",
                     description="Percentage of requests that fail with InternalError, "
                     "ServiceUnavailable, SlowDown or another 5xx response.",
-                    queries=(
-                        Query(
-                            "sum by (job) (rate(ostraka_requests_total"
-                            '{job=~"$job",code=~"InternalError|ServiceUnavailable|SlowDown|5.."}'
-                            "[$__rate_interval]) or 0 * rate(ostraka_requests_total"
-                            '{job=~"$job"}[$__rate_interval])) / sum by (job)'
-                            ' (rate(ostraka_requests_total{job=~"$job"}[$__rate_interval]))'
-                        ),
-                    ),
+                    queries=(Query(f"{_SERVER_ERRORS} / {_REQUESTS}"),),
                     unit="percentunit",
                 ),
                 Panel(
@@ -292,10 +291,7 @@ HEALTH = Dashboard(
                     description="Garbage is deleted or overwritten blobs whose space has not been "
                     "freed yet. Orphans are shards that no record refers to; they are quarantined "
                     "after a grace period.",
-                    queries=(
-                        STORE.max("ostraka_garbage_pending", "garbage"),
-                        STORE.max("ostraka_orphan_shards", "orphan shards"),
-                    ),
+                    queries=(_GARBAGE, STORE.max("ostraka_orphan_shards", "orphan shards")),
                 ),
                 Panel(
                     title="Space retained for downloads and orphans",
@@ -312,13 +308,7 @@ HEALTH = Dashboard(
                     title="Garbage backlog",
                     description="Pending garbage as a percentage of its limit. Overwrites and "
                     "deletes are throttled from 100% and rejected at 200%.",
-                    queries=(
-                        Query(
-                            'max by (job) (ostraka_garbage_pending{job=~"$job"})'
-                            ' / max by (job) (ostraka_garbage_slowed_from{job=~"$job"})',
-                            "waiting",
-                        ),
-                    ),
+                    queries=(Query(f"{_GARBAGE} / {_GARBAGE_LIMIT}", "waiting"),),
                     unit="percentunit",
                 ),
                 Panel(
@@ -366,21 +356,13 @@ HEALTH = Dashboard(
                     title="Background job rate",
                     description="Work that each of the keeper's jobs completes per second, in the "
                     "job's own unit.",
-                    queries=(
-                        STORE.max(
-                            "ostraka_background_rate", "{{duty}}, {{unit}}", by="job, duty, unit"
-                        ),
-                    ),
+                    queries=(_by_background_job("ostraka_background_rate"),),
                 ),
                 Panel(
                     title="Background job backlog",
                     description="Remaining work of each of the keeper's jobs, in the job's own "
                     "unit, if it is known.",
-                    queries=(
-                        STORE.max(
-                            "ostraka_background_left", "{{duty}}, {{unit}}", by="job, duty, unit"
-                        ),
-                    ),
+                    queries=(_by_background_job("ostraka_background_left"),),
                 ),
                 Panel(
                     title="Background job time remaining",

@@ -36,6 +36,9 @@ class Threshold:
     color: str
 
 
+GREEN_FROM_TWO = (Threshold(None, "red"), Threshold(1, "orange"), Threshold(2, "green"))
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Panel:
     """One Grafana panel. `unit` is a Grafana unit ID, such as `s`, `bytes` or `percentunit`."""

@@ -1,7 +1,8 @@
 """The node dashboard: its drives, their latency, and its process."""
 
-from ops.dashboards.drives import FLUSH_MATCHER, mean_latency
+from ops.dashboards.drives import FLUSH_MATCHER, mean_latency, operation_rate
 from ops.dashboards.model import Dashboard, Panel, Query, Row, Variable
+from ops.dashboards.processes import CPU_CORES, EVENT_LOOP_LAG, RESIDENT_MEMORY
 from ops.dashboards.queries import STORE
 
 _SELECTED_NODES = STORE.where('instance=~"$instance"')
@@ -29,17 +30,13 @@ NODE = Dashboard(
                 _panel(
                     "Operations by drive",
                     "Shard operations of all types per second.",
-                    _SELECTED_NODES.sum_rate(
-                        "ostraka_shard_operations_total", by="instance, drive"
-                    ),
+                    operation_rate(_SELECTED_NODES, by="instance, drive"),
                     "ops",
                 ),
                 _panel(
                     "Operations by type",
                     "Shard operations per second on all of the node's drives.",
-                    _SELECTED_NODES.sum_rate(
-                        "ostraka_shard_operations_total", by="instance, operation"
-                    ),
+                    operation_rate(_SELECTED_NODES, by="instance, operation"),
                     "ops",
                 ),
                 _panel(
@@ -65,25 +62,17 @@ NODE = Dashboard(
         Row(
             "Process",
             (
-                _panel(
-                    "CPU",
-                    "CPU cores used by each process.",
-                    _SELECTED_NODES.sum_rate(
-                        "ostraka_process_cpu_seconds_total", by="instance, process"
-                    ),
-                ),
+                _panel("CPU", "CPU cores used by each process.", CPU_CORES),
                 _panel(
                     "Event loop lag",
                     "Longest timer delay in the last one to two minutes.",
-                    _SELECTED_NODES.max("ostraka_event_loop_lag_seconds", by="instance, process"),
+                    EVENT_LOOP_LAG,
                     "s",
                 ),
                 _panel(
                     "Resident memory",
                     "Resident set size of each process.",
-                    _SELECTED_NODES.where('kind="resident"').max(
-                        "ostraka_process_memory_bytes", by="instance, process"
-                    ),
+                    RESIDENT_MEMORY,
                     "bytes",
                 ),
             ),

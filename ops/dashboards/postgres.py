@@ -1,15 +1,12 @@
 """The PostgreSQL dashboard: availability, size and the metadata writer's commits."""
 
-from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Threshold
+from ops.dashboards.model import GREEN_FROM_TWO, Dashboard, Panel, PanelType, Query, Row
 from ops.dashboards.queries import STORE
 
 _IS_POSTGRES_IN_USE = STORE.max("ostraka_postgres_in_use")
 _FILE_SIZE = STORE.where('kind="file"').max("ostraka_metadata_size_bytes")
 _COMMITS = STORE.max_rate("ostraka_postgres_commits_total", "commits")
 _COMMIT_SECONDS = STORE.max_rate("ostraka_postgres_commit_seconds_total")
-
-
-_GREEN_FROM_TWO = (Threshold(None, "red"), Threshold(1, "orange"), Threshold(2, "green"))
 
 POSTGRES = Dashboard(
     name="postgresql",
@@ -34,7 +31,7 @@ POSTGRES = Dashboard(
                     queries=(STORE.max("ostraka_postgres_standbys"),),
                     kind=PanelType.NUMBER,
                     height=5,
-                    thresholds=_GREEN_FROM_TWO,
+                    thresholds=GREEN_FROM_TWO,
                 ),
                 Panel(
                     title="Working metadata writers",
@@ -43,7 +40,7 @@ POSTGRES = Dashboard(
                     queries=(STORE.max("ostraka_postgres_writers"),),
                     kind=PanelType.NUMBER,
                     height=5,
-                    thresholds=_GREEN_FROM_TWO,
+                    thresholds=GREEN_FROM_TWO,
                 ),
                 Panel(
                     title="Database size",

@@ -4,8 +4,12 @@ from ops.dashboards.model import Dashboard, Panel, Row, Variable
 from ops.dashboards.queries import STORE
 
 _SELECTED_INSTANCES = STORE.where('instance=~"$instance"')
+_PROCESS = "instance, process"
 _RSS_MEMORY = _SELECTED_INSTANCES.where('kind="resident"')
 _PSS_MEMORY = _SELECTED_INSTANCES.where('kind="proportional"')
+CPU_CORES = _SELECTED_INSTANCES.sum_rate("ostraka_process_cpu_seconds_total", by=_PROCESS)
+EVENT_LOOP_LAG = _SELECTED_INSTANCES.max("ostraka_event_loop_lag_seconds", by=_PROCESS)
+RESIDENT_MEMORY = _RSS_MEMORY.max("ostraka_process_memory_bytes", by=_PROCESS)
 
 PROCESSES = Dashboard(
     name="processes",
@@ -19,11 +23,7 @@ PROCESSES = Dashboard(
                 Panel(
                     title="CPU",
                     description="CPU cores used by each process.",
-                    queries=(
-                        _SELECTED_INSTANCES.sum_rate(
-                            "ostraka_process_cpu_seconds_total", by="instance, process"
-                        ),
-                    ),
+                    queries=(CPU_CORES,),
                     width=12,
                     stacked=True,
                 ),
@@ -31,11 +31,7 @@ PROCESSES = Dashboard(
                     title="Event loop lag",
                     description="Longest timer delay in the last one to two minutes. Clients "
                     "notice delays of more than a second.",
-                    queries=(
-                        _SELECTED_INSTANCES.max(
-                            "ostraka_event_loop_lag_seconds", by="instance, process"
-                        ),
-                    ),
+                    queries=(EVENT_LOOP_LAG,),
                     unit="s",
                     width=12,
                 ),
@@ -43,9 +39,7 @@ PROCESSES = Dashboard(
                     title="Resident memory",
                     description="Resident set size of each process. Shared pages count toward "
                     "every process that maps them.",
-                    queries=(
-                        _RSS_MEMORY.max("ostraka_process_memory_bytes", by="instance, process"),
-                    ),
+                    queries=(RESIDENT_MEMORY,),
                     unit="bytes",
                 ),
                 Panel(
@@ -58,11 +52,7 @@ PROCESSES = Dashboard(
                 Panel(
                     title="Open file descriptors",
                     description="Open connections and files of each process.",
-                    queries=(
-                        _SELECTED_INSTANCES.max(
-                            "ostraka_process_open_files", by="instance, process"
-                        ),
-                    ),
+                    queries=(_SELECTED_INSTANCES.max("ostraka_process_open_files", by=_PROCESS),),
                 ),
             ),
         ),

@@ -8,6 +8,14 @@ from ops.dashboards.queries import STORE
 _SELECTED_OPERATIONS = STORE.where('operation=~"$operation"')
 
 
+def _rate_by_operation(counter: str) -> Query:
+    return _SELECTED_OPERATIONS.sum_rate(counter, by="operation")
+
+
+def _percentiles(histogram: str) -> tuple[Query, ...]:
+    return tuple(_SELECTED_OPERATIONS.quantile(p / 100, histogram, f"p{p}") for p in (50, 90, 99))
+
+
 def _event_rate(kind: str, suffix: str = "") -> Query:
     legend = "{{destination}}" + suffix
     return STORE.max_rate(f"ostraka_events_{kind}_total", legend, by="destination")
@@ -30,9 +38,7 @@ TRAFFIC = Dashboard(
                 Panel(
                     title="Requests by operation",
                     description="Requests per second.",
-                    queries=(
-                        _SELECTED_OPERATIONS.sum_rate("ostraka_requests_total", by="operation"),
-                    ),
+                    queries=(_rate_by_operation("ostraka_requests_total"),),
                     unit="reqps",
                     width=12,
                     stacked=True,
@@ -54,20 +60,14 @@ TRAFFIC = Dashboard(
                 Panel(
                     title="Bytes received by operation",
                     description="Bytes per second in request bodies.",
-                    queries=(
-                        _SELECTED_OPERATIONS.sum_rate(
-                            "ostraka_received_bytes_total", by="operation"
-                        ),
-                    ),
+                    queries=(_rate_by_operation("ostraka_received_bytes_total"),),
                     unit="Bps",
                     stacked=True,
                 ),
                 Panel(
                     title="Bytes sent by operation",
                     description="Bytes per second in response bodies.",
-                    queries=(
-                        _SELECTED_OPERATIONS.sum_rate("ostraka_sent_bytes_total", by="operation"),
-                    ),
+                    queries=(_rate_by_operation("ostraka_sent_bytes_total"),),
                     unit="Bps",
                     stacked=True,
                 ),
@@ -79,21 +79,13 @@ TRAFFIC = Dashboard(
                 Panel(
                     title="Time to first byte",
                     description="p50, p90 and p99 across all selected operations.",
-                    queries=(
-                        _SELECTED_OPERATIONS.quantile(0.5, "ostraka_first_byte_seconds", "p50"),
-                        _SELECTED_OPERATIONS.quantile(0.9, "ostraka_first_byte_seconds", "p90"),
-                        _SELECTED_OPERATIONS.quantile(0.99, "ostraka_first_byte_seconds", "p99"),
-                    ),
+                    queries=_percentiles("ostraka_first_byte_seconds"),
                     unit="s",
                 ),
                 Panel(
                     title="Request duration",
                     description="Includes the transfer of the body, so large objects take longer.",
-                    queries=(
-                        _SELECTED_OPERATIONS.quantile(0.5, "ostraka_request_seconds", "p50"),
-                        _SELECTED_OPERATIONS.quantile(0.9, "ostraka_request_seconds", "p90"),
-                        _SELECTED_OPERATIONS.quantile(0.99, "ostraka_request_seconds", "p99"),
-                    ),
+                    queries=_percentiles("ostraka_request_seconds"),
                     unit="s",
                 ),
                 Panel(
@@ -141,14 +133,12 @@ TRAFFIC = Dashboard(
                         _replication_query(STORE.max_rate, "sent_total"),
                         _replication_query(STORE.max_rate, "failed_total", " failed"),
                     ),
-                    width=8,
                 ),
                 Panel(
                     title="Replication throughput by destination",
                     description="Object bytes per second that the destination accepted.",
                     queries=(_replication_query(STORE.max_rate, "sent_bytes_total"),),
                     unit="Bps",
-                    width=8,
                 ),
                 Panel(
                     title="Replication backlog",
@@ -158,7 +148,6 @@ TRAFFIC = Dashboard(
                         _replication_query(STORE.max, "waiting"),
                         _replication_query(STORE.max, "refused", " rejected"),
                     ),
-                    width=8,
                 ),
             ),
         ),
