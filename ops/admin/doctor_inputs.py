@@ -36,7 +36,7 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
     results = await asyncio.gather(*(_measure_node(node) for node in nodes.values()))
     timings = dict(zip(nodes, results, strict=True))
     drives = await backend.drive_counts() if responds else ()
-    own = [one for one in (await backend.counts(status)).commits if one.kind == "metadata"]
+    own = (await backend.counts(status)).commits.get("metadata")
     clocks = {
         name: one.clock_offset
         for name, one in timings.items()
@@ -52,8 +52,8 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
             drive.drive: (drive.operations.get("flush", 0.0), drive.seconds.get("flush", 0.0))
             for drive in drives
         },
-        commits=sum(one.commits for one in own),
-        commit_seconds=sum(one.seconds for one in own),
+        commits=own.commits if own else 0,
+        commit_seconds=own.seconds if own else 0.0,
         round_trips={name: one.round_trip if one else None for name, one in timings.items()},
         certificates=days_until_certificates_expire(settings, _now_seconds()),
         regions=await backend.deployment.regions() if responds else {},

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ops.monitoring.metrics import CommitCounts, DriveCounts
+from ops.monitoring.metrics import DriveCounts
 from ops.monitoring.process_counters import MonotonicCounters
 from ops.runtime.process_metrics import CommitStats
 from storage_node.interface import DriveReport
@@ -39,26 +39,19 @@ def drive_counts(
     return drives
 
 
-def shard_commit_counts(stats: Mapping[str, Any], counters: MonotonicCounters) -> CommitCounts:
-    return commit_counts(
-        "shards", stats["groups"], stats["group_parts"], stats["flush_seconds"], counters
-    )
+def shard_commit_counts(stats: Mapping[str, Any], counters: MonotonicCounters) -> CommitStats:
+    latest = CommitStats(stats["groups"], stats["group_parts"], stats["flush_seconds"])
+    return commit_counts("shards", latest, counters)
 
 
 def commit_counts(
-    kind: str,
-    commits: float,
-    members: float,
-    seconds: float,
-    counters: MonotonicCounters,
-    source: str = "",
-) -> CommitCounts:
+    kind: str, latest: CommitStats, counters: MonotonicCounters, source: str = ""
+) -> CommitStats:
     """Convert commit statistics to counters that survive restarts of the `source` process."""
-    return CommitCounts(
-        kind,
-        int(counters.record(commits, kind, source, "commits")),
-        int(counters.record(members, kind, source, "members")),
-        counters.record(seconds, kind, source, "seconds"),
+    return CommitStats(
+        int(counters.record(latest.commits, kind, source, "commits")),
+        int(counters.record(latest.members, kind, source, "members")),
+        counters.record(latest.seconds, kind, source, "seconds"),
     )
 
 
@@ -67,19 +60,17 @@ class CommitTotals:
 
     def __init__(self) -> None:
         self._grown = MonotonicCounters()
-        self._newest: dict[tuple[str, str], CommitCounts] = {}
+        self._newest: dict[tuple[str, str], CommitStats] = {}
 
     def record(self, process: str, commits: Mapping[str, CommitStats]) -> None:
-        for kind, fact in commits.items():
-            counted = (fact.commits, fact.members, fact.seconds)
-            self._newest[process, kind] = commit_counts(kind, *counted, self._grown, process)
+        for kind, latest in commits.items():
+            self._newest[process, kind] = commit_counts(kind, latest, self._grown, process)
 
-    def total(self, kind: str) -> CommitCounts:
+    def total(self, kind: str) -> CommitStats:
         """Return the sum over all processes, using the last values of unresponsive ones."""
-        total = CommitCounts(kind)
-        for (_, known), counts in self._newest.items():
-            if known == kind:
-                total.commits += counts.commits
-                total.members += counts.members
-                total.seconds += counts.seconds
-        return total
+        found = [counts for (_, known), counts in self._newest.items() if known == kind]
+        return CommitStats(
+            sum(each.commits for each in found),
+            sum(each.members for each in found),
+            sum(each.seconds for each in found),
+        )

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from ops.keeper.job_status import BucketHistoryStatus
+from ops.runtime.metrics import MetricRows
 
 
 def history_metric_families(history: BucketHistoryStatus | None) -> Iterator[Metric]:
@@ -42,15 +43,12 @@ def history_metric_families(history: BucketHistoryStatus | None) -> Iterator[Met
         "Changes that expired, since the keeper took over this job.",
         history.expired,
     )
-    records = GaugeMetricFamily(
-        "ostraka_bucket_history_records", "Changes in the bucket's history.", labels=["bucket"]
+    rows = MetricRows(["bucket"], sorted(history.largest.items()))
+    yield rows.gauge(
+        "ostraka_bucket_history_records", "Changes in the bucket's history.", "records"
     )
-    size = GaugeMetricFamily(
+    yield rows.gauge(
         "ostraka_bucket_history_size_bytes",
         "Size of the replaced and deleted objects in the bucket's history.",
-        labels=["bucket"],
+        "size_bytes",
     )
-    for bucket, amount in sorted(history.largest.items()):
-        records.add_metric([bucket], amount.records)
-        size.add_metric([bucket], amount.size_bytes)
-    yield from (records, size)

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
 from prometheus_client import generate_latest
 from prometheus_client.core import (
@@ -37,7 +36,8 @@ from ops.monitoring.history_metrics import history_metric_families
 from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES, estimate_remaining_objects
 from ops.monitoring.postgres_metrics import postgres_metric_families
 from ops.monitoring.recovery_metrics import recovery_metric_families
-from ops.runtime.process_metrics import MetadataStats, ProcessResourceUsage
+from ops.runtime.metrics import MetricRows
+from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessResourceUsage
 from placement.recovery_speed import DEFAULT_RECOVERY_SPEED, RecoverySpeed
 from storage_node.interface import DriveCondition, DriveReport
 
@@ -55,16 +55,6 @@ class DriveCounts:
     operations: dict[str, float] = field(default_factory=dict)
     seconds: dict[str, float] = field(default_factory=dict)
     bytes: dict[str, float] = field(default_factory=dict)
-
-
-@dataclass(slots=True)
-class CommitCounts:
-    """The number of group commits of one kind ("metadata", "shards"), and of the writes in them."""
-
-    kind: str
-    commits: int = 0
-    members: int = 0
-    seconds: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +75,8 @@ class StoreCounts:
     requests: RequestCounts = field(default_factory=RequestCounts)
     drives: tuple[DriveReport, ...] = ()
     drive_counts: tuple[DriveCounts, ...] = ()
-    commits: tuple[CommitCounts, ...] = ()
+    commits: Mapping[str, CommitStats] = field(default_factory=dict)
+    """The group commits of each kind ("metadata", "shards")."""
     processes: tuple[ProcessResourceUsage, ...] = ()
     repairs_pending: int = 0
     repairs_done: int = 0
@@ -102,7 +93,7 @@ class StoreCounts:
     metadata: MetadataStats | None = None
     """The metadata store's space, or None if it did not respond."""
     database: ObservedDatabase = field(default_factory=ObservedDatabase)
-    metadata_reads: CommitCounts = field(default_factory=lambda: CommitCounts("reads"))
+    metadata_reads: CommitStats = field(default_factory=lambda: CommitStats(0, 0, 0.0))
     """The calls that read from the metadata store. Several reads may share one call."""
     node: str = ""
     """The node's name, if all drives belong to one node."""
@@ -124,29 +115,6 @@ class _FixedCollector(Collector):
 
     def collect(self) -> Iterable[Metric]:
         return self._families
-
-
-class _MetricRows:
-    """Builds metrics from rows of label values that end in a number, or in an object with one.
-
-    A family has one series for each row, unless that number is None.
-    """
-
-    def __init__(self, labels: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
-        self._labels = labels
-        self._rows = list(rows)
-
-    def gauge(self, name: str, meaning: str, field: str = "") -> Metric:
-        return self._add_series(GaugeMetricFamily(name, meaning, labels=self._labels), field)
-
-    def counter(self, name: str, meaning: str, field: str = "") -> Metric:
-        return self._add_series(CounterMetricFamily(name, meaning, labels=self._labels), field)
-
-    def _add_series(self, family: GaugeMetricFamily | CounterMetricFamily, field: str) -> Metric:
-        for *labels, item in self._rows:
-            if (value := getattr(item, field) if field else item) is not None:
-                family.add_metric(labels, value)
-        return family
 
 
 def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
@@ -192,7 +160,7 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
         "rejected.",
         ENTRIES_BEFORE_SLOWDOWN,
     )
-    outcomes = _MetricRows(
+    outcomes = MetricRows(
         ["outcome"], ((name, getattr(expiry, name)) for name in LIFECYCLE_OUTCOMES)
     )
     yield outcomes.counter(
@@ -219,7 +187,7 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
         yield from health_metric_families(counts.health)
         yield slow_drive_family(counts.health, counts.drives)
     yield from canary_metric_families(counts.canary)
-    scheme = _MetricRows(["kind"], [("data", counts.data_shards), ("parity", counts.parity_shards)])
+    scheme = MetricRows(["kind"], [("data", counts.data_shards), ("parity", counts.parity_shards)])
     yield scheme.gauge("ostraka_scheme_shards", "k and m of the scheme of new objects.")
     yield from _commit_metrics(counts.commits)
     yield from _metadata_metrics(counts)
@@ -236,7 +204,7 @@ def _node_metrics(counts: StoreCounts) -> Iterator[Metric]:
 
 def _drives_by_state_gauge(node: str, drives: Iterable[DriveReport]) -> Metric:
     states = [drive.condition for drive in drives]
-    rows = _MetricRows(
+    rows = MetricRows(
         ["node", "state"], ((node, one.value, states.count(one)) for one in DriveCondition)
     )
     return rows.gauge("ostraka_node_drives", "Drives of a node in each state.")
@@ -261,7 +229,7 @@ def _metadata_metrics(counts: StoreCounts) -> Iterator[Metric]:
     space = counts.metadata
     sizes = [("file", space.size_bytes), ("used", space.in_use_bytes)] if space else []
     quota = (space.quota_bytes or None) if space else None
-    yield _MetricRows(["kind"], sizes).gauge(
+    yield MetricRows(["kind"], sizes).gauge(
         "ostraka_metadata_size_bytes",
         "Size of the metadata store: the whole file, and the part in use. With PostgreSQL, both are "
         "the size of Ostraka's tables.",
@@ -285,15 +253,15 @@ def _metadata_metrics(counts: StoreCounts) -> Iterator[Metric]:
     )
 
 
-def _commit_metrics(commits: Iterable[CommitCounts]) -> Iterator[Metric]:
-    rows = _MetricRows(["kind"], ((each.kind, each) for each in commits))
+def _commit_metrics(commits: Mapping[str, CommitStats]) -> Iterator[Metric]:
+    rows = MetricRows(["kind"], commits.items())
     yield rows.counter("ostraka_commits", "Group commits.", "commits")
     yield rows.counter("ostraka_commit_members", "Writes in group commits.", "members")
     yield rows.counter("ostraka_commit_seconds", "Time in group commits.", "seconds")
 
 
 def _bucket_metrics(buckets: tuple[BucketGauges, ...]) -> Iterator[Metric]:
-    rows = _MetricRows(["bucket"], ((each.bucket, each) for each in buckets))
+    rows = MetricRows(["bucket"], ((each.bucket, each) for each in buckets))
     yield rows.gauge("ostraka_bucket_objects", "Objects and versions in the bucket.", "objects")
     yield rows.gauge(
         "ostraka_bucket_size_bytes",
@@ -334,7 +302,7 @@ def _scrub_metrics(scrub: ScrubStatus) -> Iterator[Metric]:
 
 
 def _event_metrics(destinations: Mapping[str, DeliveryCounts]) -> Iterator[Metric]:
-    rows = _MetricRows(["destination"], sorted(destinations.items()))
+    rows = MetricRows(["destination"], sorted(destinations.items()))
     yield rows.gauge(
         "ostraka_events_waiting", "Event notifications that wait for delivery.", "waiting"
     )
@@ -348,7 +316,7 @@ def _event_metrics(destinations: Mapping[str, DeliveryCounts]) -> Iterator[Metri
 
 def _replication_metrics(replicated: Iterable[ReplicationCounts]) -> Iterator[Metric]:
     ordered = sorted(replicated, key=lambda each: (each.bucket, each.destination))
-    rows = _MetricRows(
+    rows = MetricRows(
         ["bucket", "destination"], ((one.bucket, one.destination, one) for one in ordered)
     )
     gauges = {
@@ -369,14 +337,14 @@ def _replication_metrics(replicated: Iterable[ReplicationCounts]) -> Iterator[Me
 def _job_rate_metrics(jobs: JobStatuses) -> Iterator[Metric]:
     ordered = sorted(jobs.items(), key=lambda item: item[0])
     rated = [(name, job) for name, job in ordered if isinstance(job, JobRateStatus) and job.unit]
-    rows = _MetricRows(["duty", "unit"], ((name, job.unit, job) for name, job in rated))
+    rows = MetricRows(["duty", "unit"], ((name, job.unit, job) for name, job in rated))
     yield rows.gauge(
         "ostraka_background_rate",
         "Units per second that a background job processes, smoothed over half a minute.",
         "per_second",
     )
     yield rows.gauge("ostraka_background_left", "Units left to do, if known.", "left")
-    yield _MetricRows(["duty"], rated).gauge(
+    yield MetricRows(["duty"], rated).gauge(
         "ostraka_background_eta_seconds",
         "Time until the job finishes at its current rate; 0 when nothing is left, absent if "
         "unknown.",
@@ -389,7 +357,7 @@ def _redundancy_metrics(stored: RedundancyCount | None) -> Iterator[Metric]:
 
     There are no series before the first scan, because 0 would be wrong.
     """
-    rows = _MetricRows(["tolerance"], stored.by_tolerance.items() if stored else ())
+    rows = MetricRows(["tolerance"], stored.by_tolerance.items() if stored else ())
     yield rows.gauge(
         "ostraka_stored_blobs",
         "Blobs by how many drives they may still lose. A blob is the body of an object or part, or a"
@@ -469,7 +437,7 @@ def _snapshot_metrics(snapshot: SnapshotStatus | None) -> Iterator[Metric]:
 def _request_metrics(requests: RequestCounts) -> Iterator[Metric]:
     operations = sorted(requests.operations.items())
     codes = ((name, *code) for name, each in operations for code in sorted(each.codes.items()))
-    yield _MetricRows(["operation", "code"], codes).counter(
+    yield MetricRows(["operation", "code"], codes).counter(
         "ostraka_requests", "Requests by operation and result."
     )
     for name, byte, field_name in (
@@ -482,7 +450,7 @@ def _request_metrics(requests: RequestCounts) -> Iterator[Metric]:
             histogram = getattr(counts, field_name)
             family.add_metric([operation], _histogram_buckets(histogram), histogram.total)
         yield family
-    rows = _MetricRows(["operation"], operations)
+    rows = MetricRows(["operation"], operations)
     yield rows.counter("ostraka_received_bytes", "Bytes of request bodies.", "received_bytes")
     yield rows.counter("ostraka_sent_bytes", "Bytes of responses.", "sent_bytes")
     yield GaugeMetricFamily(
@@ -528,10 +496,10 @@ def _request_metrics(requests: RequestCounts) -> Iterator[Metric]:
 
 def _drive_metrics(drives: Sequence[DriveReport]) -> Iterator[Metric]:
     states = ((d.path, one.value, d.condition is one) for d in drives for one in DriveCondition)
-    yield _MetricRows(["drive", "state"], states).gauge(
+    yield MetricRows(["drive", "state"], states).gauge(
         "ostraka_drive_state", "1 for the state that the drive is in, 0 for the others."
     )
-    rows = _MetricRows(["drive"], ((each.path, each) for each in drives))
+    rows = MetricRows(["drive"], ((each.path, each) for each in drives))
     yield rows.gauge("ostraka_drive_capacity_bytes", "Size of the drive.", "capacity_bytes")
     yield rows.gauge("ostraka_drive_free_bytes", "Free space on the drive.", "free_bytes")
     yield rows.gauge("ostraka_drive_shards", "Shards on the drive.", "shards")
@@ -559,7 +527,7 @@ def _shard_metrics(counts: Iterable[DriveCounts]) -> Iterator[Metric]:
 
 
 def _process_metrics(processes: tuple[ProcessResourceUsage, ...]) -> Iterator[Metric]:
-    rows = _MetricRows(["process"], ((each.name, each) for each in processes))
+    rows = MetricRows(["process"], ((each.name, each) for each in processes))
     yield rows.gauge(
         "ostraka_event_loop_lag_seconds",
         "Longest delay of a timer in the last one to two minutes.",
@@ -569,7 +537,7 @@ def _process_metrics(processes: tuple[ProcessResourceUsage, ...]) -> Iterator[Me
     for process in processes:
         sizes.append((process.name, "resident", process.resident_bytes))
         sizes.append((process.name, "proportional", process.proportional_bytes or None))
-    yield _MetricRows(["process", "kind"], sizes).gauge(
+    yield MetricRows(["process", "kind"], sizes).gauge(
         "ostraka_process_memory_bytes", "Resident and proportional set size."
     )
     yield rows.counter("ostraka_process_cpu_seconds", "CPU time, user and system.", "cpu_seconds")

@@ -50,7 +50,7 @@ class NodeHealth:
             counts.drives = tuple(self._with_node_name(report) for report in self.node.reports())
             stats = self.node.stats()
             counts.drive_counts = tuple(drive_counts(counts.drives, stats, self._grown))
-            counts.commits = (shard_commit_counts(stats, self._grown),)
+            counts.commits = {"shards": shard_commit_counts(stats, self._grown)}
         return render_node_metrics(counts)
 
     def _with_node_name(self, report: DriveReport) -> DriveReport:

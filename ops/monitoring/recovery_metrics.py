@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from prometheus_client.core import GaugeMetricFamily, Metric
 
 from ops.keeper.job_status import RepairStatus
+from ops.runtime.metrics import MetricRows
 from placement.recovery_speed import RecoverySpeed
 
 
@@ -37,9 +38,5 @@ def recovery_metric_families(repair: RepairStatus, speed: RecoverySpeed) -> Iter
         ("keepers", "Keepers that share the rebuilds and moves.", repair.keepers),
     ):
         yield GaugeMetricFamily(f"ostraka_recovery_{name}", meaning, value)
-    setting = GaugeMetricFamily(
-        "ostraka_recovery_speed", "1 for the current recovery speed, else 0.", labels=["level"]
-    )
-    for level in RecoverySpeed:
-        setting.add_metric([level.value], level is speed)
-    yield setting
+    levels = MetricRows(["level"], ((level.value, level is speed) for level in RecoverySpeed))
+    yield levels.gauge("ostraka_recovery_speed", "1 for the current recovery speed, else 0.")

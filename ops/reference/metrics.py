@@ -22,14 +22,8 @@ from ops.keeper.job_status import (
     RetainedAmount,
     SnapshotStatus,
 )
-from ops.monitoring.metrics import (
-    BucketGauges,
-    CommitCounts,
-    DriveCounts,
-    StoreCounts,
-    render_store_metrics,
-)
-from ops.runtime.process_metrics import MetadataStats, ProcessResourceUsage
+from ops.monitoring.metrics import BucketGauges, DriveCounts, StoreCounts, render_store_metrics
+from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessResourceUsage
 from placement.ids import DriveId
 from placement.recovery_speed import RecoverySpeed
 from storage_node.interface import DriveCondition, DriveReport
@@ -144,7 +138,7 @@ def _sample_counts() -> StoreCounts:
         requests=requests,
         drives=(DriveReport(DriveId(bytes(16)), "/d", DriveCondition.UP, 2, 1, 1, 0, 0),),
         drive_counts=(DriveCounts("/d", {"put": 1}, {"put": 1}, {"put": 1}),),
-        commits=(CommitCounts("metadata", 1, 1, 0.1),),
+        commits={"metadata": CommitStats(1, 1, 0.1)},
         processes=(_SAMPLE_PROCESS_USAGE,),
         buckets=(BucketGauges("b", 1, 1, 1, 1),),
         metadata=MetadataStats(2, 1, 3, full=False),

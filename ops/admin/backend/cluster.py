@@ -173,7 +173,7 @@ class ClusterDeployment:
         counts.processes += (watch.counts(self._clients.commits()),)
         for process in counts.processes:
             self._commits.record(process.name, process.commits)
-        counts.commits = (self._commits.total("metadata"),)
+        counts.commits = {"metadata": self._commits.total("metadata")}
         counts.metadata_reads = self._commits.total("reads")
 
     async def _with_current_deletion_hold(self, keeper: KeeperFindings) -> KeeperFindings:

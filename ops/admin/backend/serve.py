@@ -18,7 +18,7 @@ from ops.health.keeper_findings import keeper_findings_of
 from ops.keeper.job_status import JobStatuses, ReplacedMetadataFile
 from ops.keeper.jobs import BackgroundJobs
 from ops.monitoring.drive_counts import commit_counts, drive_counts, shard_commit_counts
-from ops.monitoring.metrics import CommitCounts, DriveCounts, StoreCounts
+from ops.monitoring.metrics import DriveCounts, StoreCounts
 from ops.monitoring.process_counters import MonotonicCounters
 from ops.runtime.process_metrics import CommitStats, ProcessMonitor, ProcessResourceUsage
 from ops.runtime.verbs import StorageVerb
@@ -127,17 +127,15 @@ class ServeDeployment:
             counts.processes += (storage,)
             counts.drive_counts, shards = await self._node_counts(counts.drives, counts.requests)
             own = storage.commits.get("metadata", CommitStats(0, 0, 0.0))
-            counts.commits = (
-                shards,
-                commit_counts("metadata", own.commits, own.members, own.seconds, self._grown),
-            )
+            metadata = commit_counts("metadata", own, self._grown)
+            counts.commits = {"shards": shards, "metadata": metadata}
 
     async def drive_counts(self, requests: RequestCounts) -> tuple[DriveCounts, ...]:
         return (await self._node_counts(await self.reports(), requests))[0]
 
     async def _node_counts(
         self, reports: tuple[DriveReport, ...], requests: RequestCounts
-    ) -> tuple[tuple[DriveCounts, ...], CommitCounts]:
+    ) -> tuple[tuple[DriveCounts, ...], CommitStats]:
         stats = await self._clients.node.stats()
         drives = drive_counts(reports, stats, self._grown)
         for report, counts in zip(reports, drives, strict=True):

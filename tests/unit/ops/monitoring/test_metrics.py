@@ -10,7 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from gateway.metrics import DriveReads, RequestCounts
 from ops.health.result import Health, State, Tolerance
 from ops.monitoring.drive_counts import CommitTotals
-from ops.monitoring.metrics import CommitCounts, DriveCounts, StoreCounts, render_store_metrics
+from ops.monitoring.metrics import DriveCounts, StoreCounts, render_store_metrics
 from ops.monitoring.process_counters import MonotonicCounters, RequestTotals
 from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessMonitor
 from placement.ids import DriveId
@@ -107,10 +107,10 @@ def test_commits_of_several_processes_are_added_up_and_only_grow() -> None:
     totals = CommitTotals()
     totals.record("worker-0", {"metadata": CommitStats(2, 5, 0.5), "reads": CommitStats(1, 1, 0.1)})
     totals.record("worker-1", {"metadata": CommitStats(10, 20, 1.0)})
-    assert totals.total("metadata") == CommitCounts("metadata", 12, 25, 1.5)
+    assert totals.total("metadata") == CommitStats(12, 25, 1.5)
     totals.record("worker-0", {"metadata": CommitStats(1, 1, 0.25)})  # the process was replaced
-    assert totals.total("metadata") == CommitCounts("metadata", 13, 26, 1.75)
-    assert totals.total("reads") == CommitCounts("reads", 1, 1, 0.1)
+    assert totals.total("metadata") == CommitStats(13, 26, 1.75)
+    assert totals.total("reads") == CommitStats(1, 1, 0.1)
 
 
 def test_the_exposition_is_parsed_and_its_labels_are_closed_sets() -> None:
@@ -119,7 +119,7 @@ def test_the_exposition_is_parsed_and_its_labels_are_closed_sets() -> None:
         requests=counts_of(b"a", 3),
         drives=(report,),
         drive_counts=(DriveCounts("/d1", {"put": 4.0}, {"put": 0.5}, {"put": 400.0}),),
-        commits=(CommitCounts("metadata", 2, 8, 0.25), CommitCounts("shards", 1, 3, 0.5)),
+        commits={"metadata": CommitStats(2, 8, 0.25), "shards": CommitStats(1, 3, 0.5)},
         processes=(ProcessMonitor("storage").counts(), ProcessMonitor("worker-0").counts()),
     )
     samples = {
