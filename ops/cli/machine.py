@@ -117,7 +117,7 @@ def _run_machine_in_foreground(start: StartPlan) -> None:
     start.directory.create()
     lock = start.directory.lock()
     try:
-        settings = _set_up_machine(start)
+        settings = _prepare_machine(start)
         notify(READY)
         Machine(start.directory, settings).run()
     finally:
@@ -136,7 +136,7 @@ def _start_machine_service(start: StartPlan, logs: LogOptions) -> None:
     if start.known is None or start.options.alone:
         lock = machine_directory.lock()  # otherwise the running service holds the lock
         try:
-            settings = _set_up_machine(start)
+            settings = _prepare_machine(start)
         finally:
             os.close(lock)
     else:
@@ -171,7 +171,7 @@ def _wait_for_gateway(settings: MachineSettings) -> None:
     print_status(f"ready {url}")
 
 
-def _set_up_machine(start: StartPlan) -> MachineSettings:
+def _prepare_machine(start: StartPlan) -> MachineSettings:
     """Prepare the machine's directory for its processes, and return its settings."""
     from ops.machine.agent import renew_certificate
     from ops.machine.conversion import convert_store

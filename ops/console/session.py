@@ -58,7 +58,7 @@ class PendingSignIn(msgspec.Struct, frozen=True, array_like=True):
     expires_ms: int = 0
 
     def __repr__(self) -> str:
-        return "Begun(…)"
+        return "PendingSignIn(…)"
 
 
 class SessionCookies:
