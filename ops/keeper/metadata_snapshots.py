@@ -86,7 +86,7 @@ The wait is proportional to the size of the last snapshot.
 FORCED_SNAPSHOT_BYTES_PER_SECOND = 1 << 20
 CHECKPOINT_INTERVAL_SECONDS = 30.0
 VERIFY_WAIT_SECONDS = 1.0
-"""How long the job waits for a snapshot's completeness check before it goes on copying changes."""
+"""How long the job waits for a snapshot's completeness check before it continues copying changes."""
 PAGE_KEYS = 256
 PARTS_PRUNED_PER_STEP = 50
 _FIRST_KEY = b"\x00"

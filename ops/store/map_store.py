@@ -102,7 +102,7 @@ class MapStore:
                 )
 
     async def allow_bucket_history(self) -> None:
-        """Upgrade the map for good, so releases without history reject it. Raises OperationFailed.
+        """Upgrade the map permanently, so releases without history reject it. Raises OperationFailed.
 
         Call this before turning a bucket's history on. No shard moves.
         """

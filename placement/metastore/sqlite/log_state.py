@@ -1,4 +1,4 @@
-"""What the metadata file stores about the log on the drives: its current section (term) and the
+"""Defines what the metadata file stores about the log on the drives: its current section (term) and the
 backlog of unsent records.
 
 The backlog holds the records that too few drives accepted, or that were made before the drives were
