@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from gateway.http.connection_acceptor import WORKER_CHECK_SECONDS
+from gateway.http.connection_acceptor import IDLE_WORKER_CHECK_SECONDS, WORKER_CHECK_SECONDS
 from gateway.http.connection_balancing import (
     ConnectionBalancer,
     choose_worker,
@@ -118,11 +118,11 @@ async def test_connections_queued_for_an_offline_worker_are_accepted_by_another(
     async def application(request: HttpRequest) -> S3Response:
         return S3Response(200, body=b"0")
 
-    async def status_line() -> bytes:
+    async def status_line(seconds: float = IDLE_WORKER_CHECK_SECONDS) -> bytes:
         reader, writer = await asyncio.open_connection(*waits.getsockname())
         writer.write(REQUEST)
         try:
-            async with asyncio.timeout(1):
+            async with asyncio.timeout(seconds):
                 return await reader.readuntil(b"\r\n")
         except TimeoutError:
             return b""
@@ -132,7 +132,7 @@ async def test_connections_queued_for_an_offline_worker_are_accepted_by_another(
     async with serving(application, balancer=door):
         assert not await status_line()
         mark_worker_offline(counts, 1)
-        assert b"200" in await status_line()
+        assert b"200" in await status_line(3 * IDLE_WORKER_CHECK_SECONDS)
         os.pwrite(counts, bytes(4), 4)  # mark the worker as online again
         await asyncio.sleep(2 * WORKER_CHECK_SECONDS)
         assert not await status_line()
