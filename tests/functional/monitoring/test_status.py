@@ -429,7 +429,7 @@ def test_a_copy_of_dir_is_not_the_store_and_a_lost_key_file_is_reported(tmp_path
         shutil.copytree(
             store.directory,
             copy,
-            ignore=shutil.ignore_patterns("drive*", "metadata", "*.sock", "*.door"),
+            ignore=shutil.ignore_patterns("drive*", "metadata", "*.sock", "*.door", "*-unshown"),
         )
         result = store.run_admin_offline(
             "settings", "set", "--bucket-metrics=7", "--dir", str(copy)
