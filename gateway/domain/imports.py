@@ -68,7 +68,7 @@ class ImportRequest(NamedTuple):
 
 
 class VersionOrigin(StrEnum):
-    """Who created a version, which decides whether an import may replace it."""
+    """The origin of a version, which decides whether an import may replace it."""
 
     IMPORT = "import"
     LIFECYCLE = "lifecycle"

@@ -41,7 +41,7 @@ class Selector:
         return aggregate("sum", self.rate(counter), legend, by=by)
 
     def mean(self, total: str, count: str, *, by: str) -> Query:
-        """Divide the rates of two counters. There is no value while `count` stands still."""
+        """Divide the rates of two counters. There is no value while `count` is constant."""
         expression = f"{self.sum_rate(total, by=by)} / ({self.sum_rate(count, by=by)} > 0)"
         return Query(expression, _default_legend(by))
 

@@ -180,7 +180,7 @@ class MovableMetadata:
                 yield batch
 
     async def _call(self, call: Callable[[ClusterMetastore], Awaitable[T]]) -> T:
-        """Call the current store, and repeat on PostgreSQL if the metadata moved meanwhile."""
+        """Call the current store, and repeat on PostgreSQL if the metadata has since moved."""
         if self._switch_revision is None:
             try:
                 if self._monotonic() < self._refreshed_at + POLL_SECONDS:

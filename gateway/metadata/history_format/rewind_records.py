@@ -64,7 +64,7 @@ class RewindScope(Record, frozen=True, kw_only=True):
 
 
 class RewindStage(IntEnum):
-    """What a rewind scans for keys to restore: one of the first four, then `DELETED_VERSIONS`."""
+    """The scans of a rewind. It runs one of the first four, then `DELETED_VERSIONS`."""
 
     CHANGES = 0
     PAST_OBJECTS = 1

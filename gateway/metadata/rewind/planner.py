@@ -56,7 +56,7 @@ class RestoreItem(NamedTuple):
 
 
 class Restore(NamedTuple):
-    """What a rewind does to one key. `record` is the version restored or deleted, if known."""
+    """A rewind's action for one key. `record` is the version restored or deleted, if known."""
 
     key: bytes
     action: RestoreAction
