@@ -23,6 +23,13 @@ HISTORY_VERSION = 2
 Releases without bucket history reject it, so they can neither write to the bucket without recording
 the change nor drop the settings.
 """
+EXTENDED_OBJECT_VERSION = 2
+"""The format version of a compressed or appended object or part. Its layout equals version 1's.
+
+A process of an earlier release may still be running when these features are turned on, for example
+on a removed machine. It rejects such a record, and so cannot return compressed bytes to a client or
+drop the fields that it does not know.
+"""
 _FORMAT_VERSION_PREFIX = bytes([VERSION])
 _ABSENT_FIELD = msgspec.Raw()
 
@@ -109,6 +116,8 @@ class ObjectRecord(Record, frozen=True, kw_only=True):
     `manifest` blob that holds it. In an appended object, `parts` may follow those of a manifest
     (`gateway.metadata.objects.appends`).
     """
+
+    NEWEST_VERSION = EXTENDED_OBJECT_VERSION
 
     owner: str  # account id
     group: bytes  # the unit of garbage collection: the blob's or upload's id
@@ -441,6 +450,8 @@ class PartRecord(Record, frozen=True, kw_only=True):
     read from a shard's envelope.
     """
 
+    NEWEST_VERSION = EXTENDED_OBJECT_VERSION
+
     data: BlobRef
     etag: bytes
     modified_ms: int
@@ -513,11 +524,16 @@ class ObjectRecordDamaged(RecordError):
 
 def encode(record: Record) -> bytes:
     """Encode a record for storage: a version byte, then MessagePack."""
-    if type(record) is UnreadableRecord:
+    if type(record) is ObjectRecord:
+        is_newest = bool(record.compression or record.saved_bytes or record.is_appended)
+    elif type(record) is UnreadableRecord:
         return record.stored
-    if type(record) is BucketRecord and record.history is not None:
-        return bytes([HISTORY_VERSION]) + _encoder.encode(record)
-    return _FORMAT_VERSION_PREFIX + _encoder.encode(record)
+    elif type(record) is PartRecord:
+        is_newest = record.compression is not None
+    else:
+        is_newest = type(record) is BucketRecord and record.history is not None
+    prefix = bytes([record.NEWEST_VERSION]) if is_newest else _FORMAT_VERSION_PREFIX
+    return prefix + _encoder.encode(record)
 
 
 def decode(kind: type[R], data: bytes) -> R:
@@ -553,8 +569,9 @@ def _decode_many(
         found = decoder.decode(_MSGPACK_ARRAY_HEADER.pack(0xDD, 2 * len(values)) + b"".join(values))
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise RecordError(f"damaged ObjectRecord: {error}") from error
-    heads = found[1::2]
-    if found[::2].count(VERSION) != len(values) or set(map(type, heads)) - {kind}:
+    versions, heads = found[::2], found[1::2]
+    supported = versions.count(VERSION) + versions.count(EXTENDED_OBJECT_VERSION)
+    if supported != len(values) or set(map(type, heads)) - {kind}:
         raise RecordError(
             f"a stored ObjectRecord is damaged or does not have format version {VERSION}"
         )

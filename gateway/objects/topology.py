@@ -13,7 +13,7 @@ import dataclasses
 import logging
 import math
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from gateway.domain.storage.drive_load import DriveLoads
 from gateway.domain.storage.poll_schedule import SMALL_CLUSTER_NODES, PollSchedule
@@ -114,6 +114,8 @@ class Topology:
         *,
         view: MembershipView | None = None,
     ) -> None:
+        self.on_format_too_new: Callable[[], None] = lambda: None
+        """Called when a newer release has changed the stored format. A server must then stop."""
         self._nodes = nodes
         self._view = view
         self._metastore = metastore
@@ -643,6 +645,7 @@ class Topology:
                         await self._load_cluster_maps()
             except MetadataFormatTooNew as error:
                 _log.error("%s", error)
+                self.on_format_too_new()
                 await self._clock.sleep(UPGRADE_REMINDER_SECONDS)
             except (MetastoreUnavailable, RevisionCompacted, PeerUnavailable) as error:
                 _log.info("the watch of the cluster map ended: %s", error)

@@ -9,7 +9,7 @@ from ops.errors import OperationFailed
 from ops.store.clients import Clients
 from ops.store.map_store import MapStore
 from ops.text.units import join_truncated_names
-from placement.cluster_map import BUCKET_HISTORY_FORMAT, EXTENDED_OBJECTS_FORMAT, DriveState
+from placement.cluster_map import BUCKET_HISTORY_FORMAT, EXTENDED_OBJECTS_FORMAT
 from placement.membership.records import read_machines
 
 _NAMES_SHOWN_MAX = 10
@@ -51,9 +51,10 @@ async def require_feature(clients: Clients, feature: Feature, title: str) -> Non
     builds = (await NodeInfoCollector(clients).survey()).versions
     machines = (await read_machines(clients.membership)).values()
     registered = clients.member.view.nodes
-    placed = {one.node for one in clients.topology.map.drives if one.state is not DriveState.OUT}
+    # Drives are marked out automatically while their machine may still run. Only removal is proof.
+    placed = {one.node for one in clients.topology.map.drives}
     hosts = {node.host for node in registered.values()}
-    # The record of a dead machine remains. Once its drives are marked out, it no longer counts.
+    # The record of a dead machine remains. Once its drives are removed, it no longer counts.
     driveless = {one.name for one in machines if not one.drives and not one.leaving}
     expected = {f"node {name}" for name in placed | registered.keys()} | {
         f"machine {name}" for name in driveless - hosts

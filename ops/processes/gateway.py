@@ -26,6 +26,7 @@ async def run_gateway_admin(
 
     async def connect_and_admit() -> None:
         clients = await connect(settings, buffers=UPLOAD_BUFFER_COUNT)
+        clients.topology.on_format_too_new = stop.set
         default_keep = DefaultRetentionOption(clients, settings.default_keep_seconds)
         try:
             await default_keep.start()

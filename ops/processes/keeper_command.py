@@ -292,6 +292,7 @@ async def run_cluster_keeper(
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(port.stop)
         clients = await connect_cluster(settings.cluster, "keeper", buffers=UPLOAD_BUFFER_COUNT)
+        clients.topology.on_format_too_new = stop.set
         port.admit(clients)
         leadership = Leadership(clients.membership, options.name, clients.clock)
         leadership.start()

@@ -54,6 +54,7 @@ async def run_worker(
     if settings.number == 0:
         log.info("uploads are hashed with %s", describe_md5_implementation())
     clients = await connect(settings, buffers=UPLOAD_BUFFER_COUNT)
+    clients.topology.on_format_too_new = stop.set
     counts = RequestCounts(instance=clients.randomness.token(8))
     watch = ProcessMonitor(f"worker-{settings.number}").start()
     context = build_context(

@@ -290,7 +290,12 @@ def test_a_plain_object_is_small() -> None:
 
 def test_newer_or_foreign_record_is_rejected() -> None:
     data = encode(OBJECT)
-    for foreign in (b"", bytes([records.VERSION + 1]) + data[1:], data[:-1], b"\x01\xc1"):
+    for foreign in (
+        b"",
+        bytes([ObjectRecord.NEWEST_VERSION + 1]) + data[1:],
+        data[:-1],
+        b"\x01\xc1",
+    ):
         with pytest.raises(RecordError):
             decode(ObjectRecord, foreign)
     with pytest.raises(RecordError):

@@ -75,7 +75,7 @@ async def test_a_process_of_an_earlier_release_blocks_drive_classes(
     assert (changed.uses_drive_classes, changed.stored_format) == (True, 6)
 
 
-async def test_a_dead_machine_stops_blocking_once_its_drives_are_marked_out() -> None:
+async def test_a_dead_machine_stops_blocking_once_its_drives_are_removed() -> None:
     metastore, in_use = MemoryMetastore(FakeClock()), plain_map("hhh", Scheme(1, 1))
     *living, dead = (replace(d, node=f"m{d.slot}", host=f"m{d.slot}") for d in in_use.drives)
     record = MachineRecord(name=dead.host, address="", drives=1, etcd_peer_url="")
@@ -86,7 +86,9 @@ async def test_a_dead_machine_stops_blocking_once_its_drives_are_marked_out() ->
     builds = {f"node {drive.node}": build_id() for drive in living}
     collector = mock.Mock(survey=mock.AsyncMock(return_value=SimpleNamespace(versions=builds)))
     with mock.patch.object(feature_support, "NodeInfoCollector", return_value=collector):
-        with pytest.raises(AdminError, match=f"offline.*node {dead.node}"):
-            await feature_support.require_feature(clients, Feature.EXTENDED_OBJECTS, "appends")
-        topology.map = replace(in_use, drives=(*living, replace(dead, state=DriveState.OUT)))
+        for state in (DriveState.UP, DriveState.OUT):
+            topology.map = replace(in_use, drives=(*living, replace(dead, state=state)))
+            with pytest.raises(AdminError, match=f"offline.*node {dead.node}"):
+                await feature_support.require_feature(clients, Feature.EXTENDED_OBJECTS, "appends")
+        topology.map = replace(in_use, drives=tuple(living))
         await feature_support.require_feature(clients, Feature.EXTENDED_OBJECTS, "appends")
