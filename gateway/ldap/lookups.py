@@ -192,7 +192,7 @@ class DirectoryLookups:
         try:
             return is_account_disabled(entry.attributes, self._now_ms)
         except ValueError:
-            raise DirectoryError(f"the account status of {entry.dn} is not a number") from None
+            raise DirectoryError(f"the account status of {entry.dn} is malformed") from None
 
     def _describe_user(self, entry: "Entry", given_name: str) -> DirectoryUser:
         name = self._name_of(entry) or names.fold_text(given_name)

@@ -1,5 +1,6 @@
 """Decides from a directory entry who a user is and whether the account may be used."""
 
+import re
 from base64 import b32encode
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
@@ -20,7 +21,10 @@ MASS_REMOVAL_USERS_MIN: Final = 5
 _ACCOUNT_DISABLED_FLAG: Final = 0x2
 _WINDOWS_EPOCH_MS: Final = -11_644_473_600_000
 _WINDOWS_TICKS_PER_MS: Final = 10_000
-_PERMANENT_LOCK: Final = b"000001010000Z"
+_PERMANENT_LOCK_DATE: Final = b"00000101"
+_GENERALIZED_TIME: Final = re.compile(
+    rb"(\d{4})(\d\d)(\d\d)(\d\d)(\d\d)?(\d\d)?(?:[.,](\d+))?(?:Z|([+-])(\d\d)(\d\d)?)"
+)
 
 Attributes = Mapping[str, Sequence[bytes]]
 """The values of an entry's attributes, by lower-case name."""
@@ -79,17 +83,30 @@ def is_account_disabled(attributes: Attributes, now_ms: int) -> bool:
         return next(iter(attributes.get(name, ())), b"")
 
     expiry_ticks, lock = int(first("accountexpires") or 0), first("pwdaccountlockedtime")
-    now = datetime.fromtimestamp(now_ms // 1000, UTC).strftime("%Y%m%d%H%M%S").encode()
+    end = first("pwdendtime")
     return (
         bool(int(first("useraccountcontrol") or 0) & _ACCOUNT_DISABLED_FLAG)
         or (
             expiry_ticks > 0 and _WINDOWS_EPOCH_MS + expiry_ticks // _WINDOWS_TICKS_PER_MS <= now_ms
         )
-        or lock == _PERMANENT_LOCK
+        or lock.startswith(_PERMANENT_LOCK_DATE)
         or (bool(lock) and not first("pwdfailuretime"))
-        or b"" < first("pwdendtime") <= now
+        or (bool(end) and _parse_generalized_time(end) * 1000 <= now_ms)
         or first("nsaccountlock").lower() == b"true"
     )
+
+
+def _parse_generalized_time(value: bytes) -> float:
+    """Convert a time of RFC 4517, section 3.3.13, to seconds since 1970. Raises ValueError."""
+    if (found := _GENERALIZED_TIME.fullmatch(value)) is None:
+        raise ValueError("the value is not a generalized time")
+    year, month, day, hour, minute, second, fraction, sign, zone_hour, zone_minute = found.groups()
+    start = datetime(max(int(year), 1), int(month), int(day), int(hour), tzinfo=UTC).timestamp()
+    last_unit_seconds = 1 if second else 60 if minute else 3600
+    seconds = int(minute or 0) * 60 + int(second or 0)
+    offset = int(zone_hour or 0) * 3600 + int(zone_minute or 0) * 60
+    local = start + seconds + float(b"0." + (fraction or b"0")) * last_unit_seconds
+    return local + offset if sign == b"-" else local - offset
 
 
 def is_mass_removal(missing_count: int, user_count: int) -> bool:

@@ -100,6 +100,26 @@ def test_disabled_and_expired_accounts_are_recognized() -> None:
     assert [is_mass_removal(*each) for each in ((4, 4), (5, 9), (5, 10))] == [False, True, False]
 
 
+def test_an_end_time_is_read_with_its_zone_and_precision() -> None:
+    for end, has_passed in (  # NOW_MS is 2027-01-15 08:00:00 UTC
+        ("20270115120000+0500", True),
+        ("20270115040000-0500", False),
+        ("202701151329+0530", True),
+        ("202701151331+0530", False),
+        ("2027011508Z", True),
+        ("2027011508,5+0029", False),
+        ("20270115080000.5Z", False),
+        ("20261231235960Z", True),
+        ("000001010000Z", True),
+        ("99991231235959-12", False),
+    ):
+        assert is_account_disabled({"pwdendtime": [end.encode()]}, NOW_MS) is has_passed, end
+    lock = {"pwdaccountlockedtime": [b"00000101000000Z"], "pwdfailuretime": [b"2027010100Z"]}
+    assert is_account_disabled(lock, NOW_MS)
+    with pytest.raises(ValueError, match="time"):
+        is_account_disabled({"pwdendtime": [b"tomorrow"]}, NOW_MS)
+
+
 def test_one_client_cannot_lock_out_others() -> None:
     limiter, guesses = SignInThrottle(), 0
     limiter.record_success("regular", "192.0.2.1", 0)
