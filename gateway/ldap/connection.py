@@ -25,6 +25,7 @@ _REJECTED_BIND_CODES: Final = frozenset({19, 32, 48, 49, 50, 53})
 """The results with which servers reject a wrong password, or a locked or unknown account."""
 _SERVER_FAULT_CODES: Final = frozenset({51, 52})
 """The results "busy" and "unavailable"."""
+_ACTIVE_DIRECTORY_CAPABILITY: Final = b"1.2.840.113556.1.4.800"
 
 
 def _decode_filter_value(value: bytes) -> bytes:
@@ -154,9 +155,31 @@ class LdapConnection:
             raise DirectoryError(f"the lookup account may not read {dn}")
         return entries[0]
 
+    def has_referral(self, base: str, query: str) -> bool:
+        """Return whether a search leaves out a part of the base that is on another server.
+
+        Active Directory's referrals do not count. They lead to other partitions, not to parts of
+        the domain, and every search of a whole domain returns some.
+        """
+        self.search(base, query)
+        if not any(each["type"] == "searchResRef" for each in self._connection.response or ()):
+            return False
+        _, found = self._request("", "(objectClass=*)", ldap3.BASE, ["supportedCapabilities"], 1)
+        return not any(
+            _ACTIVE_DIRECTORY_CAPABILITY in (values or ())
+            for each in found
+            for values in each["raw_attributes"].values()
+        )
+
     def _search(
         self, base: str, query: str, scope: str, attributes: Sequence[str], count_max: int
     ) -> tuple[int, list[Entry]]:
+        code, found = self._request(base, query, scope, attributes, count_max)
+        return code, [_convert_entry(each) for each in found]
+
+    def _request(
+        self, base: str, query: str, scope: str, attributes: Sequence[str], count_max: int
+    ) -> tuple[int, list[Any]]:
         with self._translate_errors():
             self._connection.search(
                 base,
@@ -169,7 +192,7 @@ class LdapConnection:
                 - 1,  # so that one slow search is not taken for an outage
             )
             code, found = self._connection.result["result"], self._connection.response or ()
-        return code, [_convert_entry(each) for each in found if each["type"] == "searchResEntry"]
+        return code, [each for each in found if each["type"] == "searchResEntry"]
 
     def _result_error(self, request: str) -> DirectoryError:
         result = self._connection.result

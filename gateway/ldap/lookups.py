@@ -37,9 +37,10 @@ class DirectoryLookups:
         self._attributes = tuple(filter(None, (*ACCOUNT_ATTRIBUTES, self._name_attribute)))
         self._parents_by_group: dict[str, list[Entry]] = {}
         self._working_searches: set[tuple[str, str]] = set()
+        self._are_groups_visible = False
 
     def check_settings(self) -> list[str]:
-        """Search every base, and return a warning for each in which the filter finds nothing."""
+        """Search every base, and return a warning for each that looks empty or incomplete."""
         settings = self._settings
         searches = [(base, settings.user_filter) for base in settings.user_bases]
         searches += [(base, settings.group_filter) for base in settings.group_bases]
@@ -47,13 +48,13 @@ class DirectoryLookups:
             _empty_search_message(base, template)
             for base, template in searches
             if not self._finds_anything(base, template)
-        ]
+        ] + [_referral_message(base) for base in settings.group_bases if self._has_referral(base)]
 
     def require_working_searches(self) -> None:
-        """Raise DirectoryError if the settings can find no user at all, or no group at all."""
+        """Raise DirectoryError if the settings can find no user at all, or may miss groups."""
         self.check_settings()
         self._require_any_match(self._settings.user_bases, self._settings.user_filter)
-        self._require_any_match(self._settings.group_bases, self._settings.group_filter)
+        self._require_visible_groups()
 
     def authenticate(self, name: str, password: str) -> DirectoryUser | None:
         """Return the user, or None if the name or password is wrong or the account is disabled."""
@@ -100,7 +101,11 @@ class DirectoryLookups:
                 raise DirectoryError(f"the lookup account may no longer read the ID of {user.dn}")
             return known._replace(state=AccountState.REMOVED)
         if not trusts_empty_results:
-            self.verify_groups(user, known.groups)
+            # A fault in one base must not delay the loss of a group in another.
+            if known.state is AccountState.ACTIVE and set(user.groups) < set(known.groups):
+                self._verify_lost_groups(user, known.groups)
+            else:
+                self.verify_groups(user, known.groups)
         return user._replace(entry_id=known.entry_id)  # which the user's keys depend on
 
     def _find_known_entry(self, known: DirectoryUser) -> "Entry | None":
@@ -128,11 +133,27 @@ class DirectoryLookups:
 
         A missing group matters even without its grants, because its policies may deny something.
         """
-        bases, template = self._settings.group_bases, self._settings.group_filter
-        if not user.groups:
-            self._require_any_match(bases, template)
+        self._require_visible_groups()
+        self._verify_lost_groups(user, earlier_groups)
+
+    def _verify_lost_groups(self, user: DirectoryUser, earlier_groups: Iterable[str]) -> None:
         for group in set(earlier_groups) - set(user.groups):
-            self._verify_absence(group, bases, template)
+            self._verify_absence(group, self._settings.group_bases, self._settings.group_filter)
+
+    def _require_visible_groups(self) -> None:
+        """Raise DirectoryError if any group base may be unreadable, or contains a referral."""
+        if self._are_groups_visible:
+            return
+        for base in self._settings.group_bases:
+            if self._has_referral(base):
+                raise DirectoryError(_referral_message(base))
+            self._require_any_match([base], self._settings.group_filter)
+        self._are_groups_visible = True
+
+    def _has_referral(self, group_base: str) -> bool:
+        """Servers return their referrals whatever the filter is, so search for no real member."""
+        query = names.fill_filter(self._settings.group_filter, name=group_base, dn=group_base)
+        return self._connection.has_referral(group_base, query)
 
     def _require_any_match(self, bases: Sequence[str], template: str) -> None:
         """Raise DirectoryError if the bases have entries, but the filter can find none of them."""
@@ -232,6 +253,10 @@ class DirectoryLookups:
         query = names.fill_filter(self._settings.group_filter, name=name, dn=member.raw_dn)
         bases = self._settings.group_bases
         return [entry for base in bases for entry in self._connection.search(base, query)]
+
+
+def _referral_message(base: str) -> str:
+    return f"{base} contains a referral, which may hide groups: choose group bases without one"
 
 
 def _empty_search_message(base: str, template: str) -> str:
