@@ -16,7 +16,7 @@ from gateway.domain.ldap.accounts import (
     is_account_disabled,
 )
 from gateway.domain.ldap.settings import LdapSettings
-from gateway.ldap.errors import DirectoryError
+from gateway.ldap.errors import DirectoryError, InvalidUserEntry
 
 if TYPE_CHECKING:
     from gateway.ldap.connection import Entry, LdapConnection
@@ -87,6 +87,12 @@ class DirectoryLookups:
 
     def recheck(self, known: DirectoryUser, *, trusts_empty_results: bool = False) -> DirectoryUser:
         """Return the current state of a known user, who may have been moved or renamed."""
+        try:
+            return self._recheck(known, trusts_empty_results)
+        except InvalidUserEntry:
+            return known._replace(state=AccountState.INVALID)
+
+    def _recheck(self, known: DirectoryUser, trusts_empty_results: bool) -> DirectoryUser:
         entry = self._find_known_entry(known)
         if entry is None:
             if known.state is not AccountState.REMOVED and not trusts_empty_results:
@@ -95,7 +101,8 @@ class DirectoryLookups:
             return known._replace(state=AccountState.REMOVED)
         user = self._describe_user(entry, known.name)
         if user.state is not AccountState.ACTIVE:
-            return user._replace(entry_id=known.entry_id, groups=known.groups)
+            # A new name is validated, and therefore stored, only when the account is active.
+            return user._replace(name=known.name, entry_id=known.entry_id, groups=known.groups)
         if known.entry_id and not user.entry_id:
             if not trusts_empty_results:
                 raise DirectoryError(f"the lookup account may no longer read the ID of {user.dn}")
@@ -202,7 +209,9 @@ class DirectoryLookups:
     def _search_user(self, name: str) -> "Entry | None":
         found = self._search_users(name)
         if len(found) > 1:
-            raise DirectoryError(f"user_dn_search_filter matches {len(found)} entries for {name!r}")
+            raise InvalidUserEntry(
+                f"user_dn_search_filter matches {len(found)} entries for {name!r}"
+            )
         return next(iter(found), None)
 
     def _name_of(self, entry: "Entry") -> str:
@@ -213,7 +222,7 @@ class DirectoryLookups:
         try:
             return is_account_disabled(entry.attributes, self._now_ms)
         except ValueError:
-            raise DirectoryError(f"the account status of {entry.dn} is malformed") from None
+            raise InvalidUserEntry(f"the account status of {entry.dn} is malformed") from None
 
     def _describe_user(self, entry: "Entry", given_name: str) -> DirectoryUser:
         name = self._name_of(entry) or names.fold_text(given_name)
@@ -222,7 +231,7 @@ class DirectoryLookups:
             return user
         # Policies grant folders by name, so a name must not reach into another user's folder.
         if "/" in name:
-            raise DirectoryError(f"the name of {entry.dn} contains a slash")
+            raise InvalidUserEntry(f"the name of {entry.dn} contains a slash")
         if names.fold_text(name) != names.fold_text(given_name):
             self._search_user(name)  # fails if another entry has the name too
         return user._replace(state=AccountState.ACTIVE, groups=self._find_groups(name, entry))
@@ -242,7 +251,7 @@ class DirectoryLookups:
                 continue
             groups.add(group.dn)
             if len(groups) > GROUPS_MAX:
-                raise DirectoryError(f"{user.dn} is in more than {GROUPS_MAX} groups")
+                raise InvalidUserEntry(f"{user.dn} is in more than {GROUPS_MAX} groups")
             if is_nested:
                 if group.dn not in self._parents_by_group:
                     self._parents_by_group[group.dn] = self._search_groups(group.raw_dn, group)

@@ -36,6 +36,8 @@ class AccountState(StrEnum):
     ACTIVE = "active"
     DISABLED = "disabled"
     REMOVED = "removed"
+    INVALID = "invalid"
+    """The entry exists, but its name, account status or number of groups cannot be accepted."""
 
 
 class DirectoryUser(NamedTuple):
