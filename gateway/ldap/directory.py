@@ -1,4 +1,4 @@
-"""Runs blocking lookups in a bounded number of threads, on the first server that responds."""
+"""Runs blocking lookups in a bounded number of threads, on the first server that works."""
 
 import asyncio
 import contextlib
@@ -8,13 +8,15 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from gateway.domain.ldap.settings import LdapSettings, ServerAddress
-from gateway.ldap.errors import DirectoryError, DirectoryUnreachable
+from gateway.ldap.errors import DirectoryError, DirectoryUnreachable, InvalidUserEntry
 from gateway.ldap.lookups import DirectoryLookups
 
 THREADS_MAX: Final = 8
 WAITING_REQUESTS_MAX: Final = 100
 REQUEST_SECONDS_MAX = 20.0
 """The time limit of a request, including its wait for a thread and its attempts on all servers."""
+_RETRY_DELAY_FACTOR: Final = 6
+"""How long an unreachable server is tried last, as a multiple of the time lost on the attempt."""
 LIBRARY_MISSING_MESSAGE: Final = (
     "the LDAP library is not installed: install Ostraka's extra `ldap` on every machine"
 )
@@ -28,8 +30,8 @@ class Directory:
     def __init__(self) -> None:
         self._free_threads = asyncio.Semaphore(THREADS_MAX)
         self._request_count = 0
-        self._failed_at: dict[ServerAddress, float] = {}
-        """When each server last failed. The server that failed longest ago is tried first."""
+        self._retry_at: dict[ServerAddress, float] = {}
+        """When each unreachable server returns to its place in the configured order."""
 
     async def run(
         self,
@@ -101,17 +103,23 @@ class Directory:
             from gateway.ldap.connection import LdapConnection
         except ImportError:
             raise DirectoryError(LIBRARY_MISSING_MESSAGE) from None
-        failed_at = {each: self._failed_at.get(each, 0.0) for each in settings.servers}
+        now = time.monotonic()
+        retry_at = {each: max(self._retry_at.get(each, now), now) for each in settings.servers}
         reasons = []
-        for address in sorted(settings.servers, key=failed_at.__getitem__):
+        for address in sorted(settings.servers, key=retry_at.__getitem__):
+            begun = time.monotonic()
             try:
                 with contextlib.closing(LdapConnection(settings, address, deadline)) as connection:
                     connection.open()
                     return look_up(DirectoryLookups(connection, settings, now_ms))
-            except DirectoryUnreachable as error:
+            except InvalidUserEntry:
+                raise
+            except DirectoryError as error:
                 reasons.append(str(error))
-                failed_at[address] = time.monotonic()
-                self._failed_at = dict(failed_at)
+                if isinstance(error, DirectoryUnreachable):
+                    now = time.monotonic()
+                    retry_at[address] = now + (now - begun) * _RETRY_DELAY_FACTOR
+                    self._retry_at = dict(retry_at)
             if time.monotonic() > deadline:
                 break
-        raise DirectoryUnreachable("; ".join(reasons))
+        raise DirectoryError("; ".join(dict.fromkeys(reasons)))

@@ -6,7 +6,6 @@ Requests are authorized from the stored state alone, so this is what revokes a u
 import logging
 import time
 from collections.abc import Sequence
-from functools import partial
 from typing import Final
 
 import msgspec
@@ -62,9 +61,7 @@ async def recheck_users(
             await directory.run(settings, now_ms, DirectoryLookups.check_settings)
         while pending:
             batch = pending[:BATCH_USERS_MAX]
-            outcomes = await directory.run(
-                settings, now_ms, partial(_recheck_batch, batch, is_forced)
-            )
+            outcomes = await _recheck_batch(directory, settings, now_ms, batch, is_forced)
             del pending[: len(outcomes)]
             for stored, outcome in zip(batch, outcomes, strict=False):
                 if isinstance(outcome, DirectoryError):
@@ -89,22 +86,43 @@ async def recheck_users(
     return result
 
 
-def _recheck_batch(
-    batch: Sequence[StoredLdapUser], is_forced: bool, lookups: DirectoryLookups
+async def _recheck_batch(
+    directory: Directory,
+    settings: LdapSettings,
+    now_ms: int,
+    batch: Sequence[StoredLdapUser],
+    is_forced: bool,
 ) -> list[DirectoryUser | DirectoryError]:
-    """Return the outcomes for the first users of a batch, and at least for one."""
-    outcomes: list[DirectoryUser | DirectoryError] = []
-    deadline = time.monotonic() + _BATCH_SECONDS
-    for stored in batch:
-        try:
-            outcomes.append(lookups.recheck(stored.record.user, trusts_empty_results=is_forced))
-        except DirectoryUnreachable:
+    """Return the outcomes for the first users of a batch, and at least for one.
+
+    The next server is asked only about the users whom no earlier server could verify.
+    """
+    outcomes: dict[int, DirectoryUser | DirectoryError] = {}
+
+    def look_up(lookups: DirectoryLookups) -> None:
+        deadline = time.monotonic() + _BATCH_SECONDS
+        for index, stored in enumerate(batch):
+            if isinstance(outcomes.get(index), DirectoryUser):
+                continue
+            try:
+                user = stored.record.user
+                outcomes[index] = lookups.recheck(user, trusts_empty_results=is_forced)
+            except DirectoryUnreachable:
+                raise
+            except DirectoryError as error:
+                outcomes.setdefault(index, error)
+            if time.monotonic() > deadline:
+                break
+        for outcome in outcomes.values():
+            if isinstance(outcome, DirectoryError):
+                raise outcome
+
+    try:
+        await directory.run(settings, now_ms, look_up)
+    except DirectoryError:
+        if not outcomes:
             raise
-        except DirectoryError as error:
-            outcomes.append(error)
-        if time.monotonic() > deadline:
-            break
-    return outcomes
+    return list(outcomes.values())
 
 
 async def _store_change(records: LdapRecords, stored: StoredLdapUser, user: DirectoryUser) -> bool:
