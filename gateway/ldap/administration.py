@@ -104,7 +104,10 @@ class LdapAdministration:
         """Return the stored users with these names or DNs, or all. The directory is not asked."""
         wanted = {names.fold_text(each) for each in names_or_dns}
         wanted |= {names.comparable_dn(each) for each in names_or_dns if names.is_dn(each)}
-        users = [each.record.user async for each in self.records.iter_users()]
+        directory_id = await self.records.read_directory_id()
+        users = [
+            each.record.user.in_directory(directory_id) async for each in self.records.iter_users()
+        ]
         return sorted(
             each
             for each in users

@@ -88,14 +88,20 @@ class DirectoryLookups:
     def recheck(self, known: DirectoryUser, *, trusts_empty_results: bool = False) -> DirectoryUser:
         """Return the current state of a known user, who may have been moved or renamed."""
         try:
-            return self._recheck(known, trusts_empty_results)
+            return self._recheck(
+                known.in_directory(self._settings.directory_id), trusts_empty_results
+            )
         except InvalidUserEntry:
-            return known._replace(state=AccountState.INVALID)
+            return known._replace(
+                state=AccountState.INVALID, directory_id=self._settings.directory_id
+            )
 
     def _recheck(self, known: DirectoryUser, trusts_empty_results: bool) -> DirectoryUser:
         entry = self._find_known_entry(known)
         if entry is None:
-            if known.state is not AccountState.REMOVED and not trusts_empty_results:
+            if self._is_replaced(known):
+                return known._replace(state=AccountState.REPLACED)
+            if known.state.has_entry and not trusts_empty_results:
                 settings = self._settings
                 self._verify_absence(known.dn, settings.user_bases, settings.user_filter)
             return known._replace(state=AccountState.REMOVED)
@@ -114,6 +120,11 @@ class DirectoryLookups:
             else:
                 self.verify_groups(user, known.groups)
         return user._replace(entry_id=known.entry_id)  # which the user's keys depend on
+
+    def _is_replaced(self, known: DirectoryUser) -> bool:
+        entry = self.find_entry(known.dn, self._settings.user_bases)
+        entry_id = "" if entry is None else find_entry_id(entry.attributes)
+        return bool(known.entry_id and entry_id) and entry_id != known.entry_id
 
     def _find_known_entry(self, known: DirectoryUser) -> "Entry | None":
         """Return a user's entry if the user filter matches it, or may exclude it as disabled."""
@@ -226,7 +237,13 @@ class DirectoryLookups:
 
     def _describe_user(self, entry: "Entry", given_name: str) -> DirectoryUser:
         name = self._name_of(entry) or names.fold_text(given_name)
-        user = DirectoryUser(name, entry.dn, find_entry_id(entry.attributes), AccountState.DISABLED)
+        user = DirectoryUser(
+            name,
+            entry.dn,
+            find_entry_id(entry.attributes),
+            AccountState.DISABLED,
+            directory_id=self._settings.directory_id,
+        )
         if self._is_disabled(entry):
             return user
         # Policies grant folders by name, so a name must not reach into another user's folder.

@@ -53,7 +53,11 @@ async def recheck_users(
         async for each in records.iter_users()
         if each.record.sessions_end_ms > now_ms or each.record.user.user_id in key_owners
     ]
-    present_count = sum(each.record.state is not AccountState.REMOVED for each in pending)
+
+    def was_present(stored: StoredLdapUser) -> bool:
+        return stored.record.user.in_directory(settings.directory_id).state.has_entry
+
+    present_count = sum(map(was_present, pending))
     result = RecheckResult()
     missing: list[tuple[StoredLdapUser, DirectoryUser]] = []
     try:
@@ -71,7 +75,7 @@ async def recheck_users(
                 result.checked += 1
                 if outcome == stored.record.user:
                     continue
-                if outcome.state is AccountState.REMOVED:
+                if outcome.state is AccountState.REMOVED and was_present(stored):
                     missing.append((stored, outcome))
                 else:
                     result.changed += await _store_change(records, stored, outcome)

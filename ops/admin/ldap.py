@@ -29,7 +29,7 @@ class LdapAttachmentView(msgspec.Struct, frozen=True):
 
 
 class LdapUserView(msgspec.Struct, frozen=True):
-    """A directory user. `state` is active, disabled or removed."""
+    """A directory user. `state` is active, disabled, removed, replaced, invalid or unconfirmed."""
 
     name: str
     dn: str

@@ -9,7 +9,7 @@ import msgspec
 
 from gateway.domain.identity import iam
 from gateway.domain.identity.access_keys import ACCESS_KEY_PATTERN
-from gateway.domain.ldap.accounts import AccountState, is_ldap_user_id
+from gateway.domain.ldap.accounts import is_ldap_user_id
 from gateway.metadata import keys
 from gateway.metadata.errors import NoSuchBucket, TooMuchContention
 from gateway.metadata.identities.ldap_records import LdapUserRecord
@@ -242,7 +242,7 @@ class RateLimitService:
         ]
         if not users or account_name not in (root.name, root.account_id):
             raise _no_such_subject(SubjectKind.USER, name)
-        user = min(users, key=lambda each: each.state is AccountState.REMOVED)
+        user = min(users, key=lambda each: not each.state.has_entry)
         return _Subject(
             f"{root.name}{_LDAP_INFIX}{user.name}",
             keys.rate_limit_key(SubjectKind.USER, user.user_id),

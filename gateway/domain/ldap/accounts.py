@@ -38,12 +38,22 @@ class AccountState(StrEnum):
     REMOVED = "removed"
     INVALID = "invalid"
     """The entry exists, but its name, account status or number of groups cannot be accepted."""
+    REPLACED = "replaced"
+    """An entry with another ID has the user's DN."""
+    UNCONFIRMED = "unconfirmed"
+    """The user was last seen in a directory that may not be the current one. Never stored."""
+
+    @property
+    def has_entry(self) -> bool:
+        """Whether the current directory was last known to have the user's entry."""
+        return self in (AccountState.ACTIVE, AccountState.DISABLED, AccountState.INVALID)
 
 
 class DirectoryUser(NamedTuple):
     """A user as the directory describes it. DNs are in normal form.
 
     `entry_id` is the ID that the directory never reuses, or "" if it reveals none.
+    `directory_id` is that of the settings with which the entry was last found.
     """
 
     name: str
@@ -51,6 +61,7 @@ class DirectoryUser(NamedTuple):
     entry_id: str
     state: AccountState
     groups: tuple[str, ...] = ()
+    directory_id: str = ""
 
     @property
     def user_id(self) -> str:
@@ -58,11 +69,17 @@ class DirectoryUser(NamedTuple):
         digest = sha256((self.entry_id or comparable_dn(self.dn)).encode()).digest()
         return USER_ID_PREFIX + b32encode(digest[:20]).decode()
 
+    def in_directory(self, directory_id: str | None) -> "DirectoryUser":
+        """Return the user, as unconfirmed if the entry was last found in another directory."""
+        if self.state.has_entry and self.directory_id != directory_id:
+            return self._replace(state=AccountState.UNCONFIRMED)
+        return self
+
     def may_be(self, dn: str, entry_id: str) -> bool:
         """Return whether an entry may be this user's. Unless both have an ID, the DN decides."""
         if self.entry_id and entry_id:
             return self.entry_id == entry_id
-        if self.state is AccountState.REMOVED and self.entry_id != entry_id:
+        if not self.state.has_entry and self.entry_id != entry_id:
             return False
         return comparable_dn(self.dn) == comparable_dn(dn)
 

@@ -55,6 +55,8 @@ class LdapSettings(msgspec.Struct, frozen=True, kw_only=True):
     group_filter: str
     follows_nested_groups: bool
     sync_seconds: int
+    directory_id: str = ""
+    """A random ID that changes whenever the settings may have come to mean another directory."""
 
     def __repr__(self) -> str:
         return f"LdapSettings({self.servers!r})"
@@ -86,7 +88,7 @@ def merge_settings(current: Mapping[str, str], changes: Mapping[str, str]) -> di
     return {name: value for name, value in {**current, **changes}.items() if value}
 
 
-def parse_settings(values: Mapping[str, str]) -> LdapSettings:
+def parse_settings(values: Mapping[str, str], directory_id: str = "") -> LdapSettings:
     """Validate a complete set of settings. Raises IamError."""
     required = ("server_addr", "lookup_bind_dn", PASSWORD_SETTING)
     required_for_users = ("user_dn_search_base_dn", "user_dn_search_filter")
@@ -112,6 +114,7 @@ def parse_settings(values: Mapping[str, str]) -> LdapSettings:
         group_filter=_parse_filter(values, "group_search_filter", ("%d", "%s")),
         follows_nested_groups=_parse_switch(values, "nested_groups", default=True),
         sync_seconds=_parse_interval(values.get("sync_interval", str(SYNC_SECONDS_DEFAULT))),
+        directory_id=directory_id,
     )
 
 

@@ -89,9 +89,9 @@ async def _load_ldap_principal(
     settings, found = await metastore.get_many([keys.LDAP_SETTINGS, keys.ldap_user(user_id)])
     if settings is None or found is None:
         return None
-    user = decode(LdapUserRecord, found.value)
-    is_enabled = decode(LdapSettingsRecord, settings.value).is_enabled
-    if not is_enabled or user.state is not AccountState.ACTIVE:
+    directory = decode(LdapSettingsRecord, settings.value)
+    user = decode(LdapUserRecord, found.value).user.in_directory(directory.directory_id)
+    if not directory.is_enabled or user.state is not AccountState.ACTIVE:
         return None
     attachments = await read_user_attachments(metastore, user.dn, user.groups)
     current: list[str] = []

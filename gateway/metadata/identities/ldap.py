@@ -59,23 +59,39 @@ class LdapRecords:
 
     async def read_settings(self) -> LdapSettings | None:
         """Return the settings, or None unless a directory is configured and enabled."""
-        values = await self.read_values()
-        settings = parse_settings(values) if values else None
+        (found,) = await self._metastore.get_many([keys.LDAP_SETTINGS])
+        settings = self._decode_settings(found)
         return settings if settings is not None and settings.is_enabled else None
+
+    async def read_directory_id(self) -> str | None:
+        """Return the ID of the configured directory, even if it is disabled."""
+        (record,) = await read_records(self._metastore, LdapSettingsRecord, [keys.LDAP_SETTINGS])
+        return None if record is None else record.directory_id
 
     async def change_values(
         self, change: Callable[[dict[str, str]], Awaitable[Mapping[str, str]]]
     ) -> None:
-        """Replace the settings with the result of `change`, which runs again after a lost race."""
+        """Replace the settings with the result of `change`, which runs again after a lost race.
+
+        Unless a server stays the same, the directory gets a new ID. That suspends all stored users
+        at once, until each is found again.
+        """
         key, credentials = keys.LDAP_SETTINGS, self._identities.credentials
         attempts = self._identities.transactions.attempts(TooMuchContention(_CONTENTION_MESSAGE))
         while await attempts.next():
             (found,) = await self._metastore.get_many([key])
             values = dict(await change(self._decode_values(found)))
-            is_enabled = parse_settings(values).is_enabled
+            old, new = self._decode_settings(found), parse_settings(values)
+            if old is not None and set(old.servers) & set(new.servers):
+                directory_id = old.directory_id
+            else:
+                directory_id = credentials.random_text(b"0123456789abcdef", 16)
             sealed = credentials.seal(values.pop(PASSWORD_SETTING).encode(), key)
             record = LdapSettingsRecord(
-                is_enabled=is_enabled, values=tuple(sorted(values.items())), sealed_password=sealed
+                is_enabled=new.is_enabled,
+                values=tuple(sorted(values.items())),
+                sealed_password=sealed,
+                directory_id=directory_id,
             )
             if await self._commit(Txn((_unchanged(key, found),), (Put(key, encode(record)),))):
                 return
@@ -90,6 +106,12 @@ class LdapRecords:
                 Txn((_unchanged(key, found),), (DeleteRange(key),))
             ):
                 return
+
+    def _decode_settings(self, found: KeyValue | None) -> LdapSettings | None:
+        if found is None:
+            return None
+        directory_id = decode(LdapSettingsRecord, found.value).directory_id
+        return parse_settings(self._decode_values(found), directory_id)
 
     def _decode_values(self, found: KeyValue | None) -> dict[str, str]:
         if found is None:

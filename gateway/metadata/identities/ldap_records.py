@@ -23,12 +23,14 @@ class LdapSettingsRecord(Record, frozen=True, kw_only=True):
     is_enabled: bool
     values: tuple[tuple[str, str], ...]
     sealed_password: bytes
+    directory_id: str = ""
 
 
 class LdapUserRecord(Record, frozen=True, kw_only=True):
     """The last known state of a user who has had a session or an access key.
 
-    None of the user's sessions lasts beyond `sessions_end_ms`.
+    None of the user's sessions lasts beyond `sessions_end_ms`. The state counts only while
+    `directory_id` is that of the settings.
     """
 
     name: str
@@ -37,10 +39,13 @@ class LdapUserRecord(Record, frozen=True, kw_only=True):
     state: AccountState
     groups: tuple[str, ...]
     sessions_end_ms: int = 0
+    directory_id: str = ""
 
     @property
     def user(self) -> DirectoryUser:
-        return DirectoryUser(self.name, self.dn, self.entry_id, self.state, self.groups)
+        return DirectoryUser(
+            self.name, self.dn, self.entry_id, self.state, self.groups, self.directory_id
+        )
 
 
 class LdapEntryKind(StrEnum):
