@@ -50,6 +50,7 @@ from placement.metastore.interface import (
     Txn,
     key_absent_condition,
     key_unchanged_condition,
+    key_unchanged_since_read_condition,
     prefix_end,
 )
 from placement.runtime.clock import Clock, pause_until_tick
@@ -508,8 +509,8 @@ class Topology:
             earlier = [by_epoch[e] for e in newest.open_epochs if e in by_epoch]
             slow = next(iter(found_slow.kvs), None)
             self.slow_hardware = decode_slow_hardware(slow)
-            self.slow_hardware_compare = key_unchanged_condition(
-                keys.SLOW_HARDWARE, slow.mod_revision if slow else 0
+            self.slow_hardware_compare = key_unchanged_since_read_condition(
+                keys.SLOW_HARDWARE, slow
             )
             self._adopt_maps(newest, earlier, by_epoch)
             self._read_revision = found_current.revision

@@ -31,7 +31,7 @@ from placement.metastore.interface import (
     Range,
     Txn,
     key_absent_condition,
-    key_unchanged_condition,
+    key_unchanged_since_read_condition,
     prefix_end,
 )
 from placement.metastore.pages import iter_keys_with_prefix
@@ -113,8 +113,7 @@ def _build_txn(changes: Sequence[_RecordDiff], now_ms: int) -> Txn:
             if new.group_owner:
                 writes.put(keys.group_reference_key(new.group, key), b"")
     compares = tuple(
-        key_unchanged_condition(key, current.mod_revision if current else 0)
-        for key, current, _ in changes
+        key_unchanged_since_read_condition(key, current) for key, current, _ in changes
     )
     return blob_groups.build_nested_txn(compares, writes.operations())
 

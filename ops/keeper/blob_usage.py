@@ -8,7 +8,13 @@ from gateway.metadata.records import BlobRef, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, SnapshotState, has_reached_part, parse_part_key
 from gateway.metadata.transactions.blob_groups import claim
 from placement.ids import BlobId
-from placement.metastore.interface import Metastore, Put, Txn, key_unchanged_condition
+from placement.metastore.interface import (
+    Metastore,
+    Put,
+    Txn,
+    key_unchanged_condition,
+    key_unchanged_since_read_condition,
+)
 from storage_node.formats.shard import ShardEnvelope
 
 
@@ -103,7 +109,7 @@ async def _block_part_commit_txn(metastore: Metastore, envelope: ShardEnvelope) 
     except (RecordError, ValueError):
         return None
     compares = (
-        key_unchanged_condition(envelope.owner_key, named.mod_revision if named is not None else 0),
+        key_unchanged_since_read_condition(envelope.owner_key, named),
         key_unchanged_condition(keys.SNAPSHOT, stored_state.mod_revision),
     )
     return Txn(compares, (Put(keys.SNAPSHOT, stored_state.value),))

@@ -6,7 +6,13 @@ from typing import NamedTuple
 from gateway.metadata.limit_records import GarbageCountRecord, UsageRecord
 from gateway.metadata.records import encode
 from ops.keeper.tolerant_reads import try_decode
-from placement.metastore.interface import KeyValue, Metastore, Put, Txn, key_unchanged_condition
+from placement.metastore.interface import (
+    KeyValue,
+    Metastore,
+    Put,
+    Txn,
+    key_unchanged_since_read_condition,
+)
 
 Count = UsageRecord | GarbageCountRecord
 
@@ -24,7 +30,7 @@ async def publish_counts(metastore: Metastore, publications: Iterable[CountUpdat
     compares, puts = [], []
     for key, found, counted in publications:
         assert published_revision(type(counted), found) <= counted.revision
-        compares.append(key_unchanged_condition(key, 0 if found is None else found.mod_revision))
+        compares.append(key_unchanged_since_read_condition(key, found))
         puts.append(Put(key, encode(counted)))
     return (await metastore.txn(Txn(tuple(compares), tuple(puts)))).succeeded
 

@@ -54,6 +54,7 @@ from placement.metastore.interface import (
     Txn,
     key_absent_condition,
     key_unchanged_condition,
+    key_unchanged_since_read_condition,
 )
 from placement.metastore.pages import iter_keys_with_prefix
 from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_envelope
@@ -383,7 +384,7 @@ async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedW
         return "its upload is being completed or has ended"
     compares = (
         bucket.unchanged,
-        key_unchanged_condition(upload_key, found.mod_revision if found is not None else 0),
+        key_unchanged_since_read_condition(upload_key, found),
         key_absent_condition(finished_key),
         key_absent_condition(keys.part(upload_id, item.part)),
         key_absent_condition(keys.garbage(item.envelope.blob)),

@@ -47,7 +47,7 @@ from placement.metastore.interface import (
     Put,
     Range,
     Txn,
-    key_unchanged_condition,
+    key_unchanged_since_read_condition,
 )
 from placement.metastore.transactions import EVERYTHING_AFTER
 from placement.runtime.attempts import ATTEMPTS_MAX
@@ -143,7 +143,7 @@ class RollbackStamps:
             for d in drives
         }
         unchanged = (
-            key_unchanged_condition(keys.drive_lineage_key(drive), kv.mod_revision if kv else 0)
+            key_unchanged_since_read_condition(keys.drive_lineage_key(drive), kv)
             for drive, kv in zip(drives, stored, strict=True)
         )
         puts = tuple(

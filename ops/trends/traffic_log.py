@@ -31,7 +31,7 @@ from placement.metastore.interface import (
     Put,
     Range,
     Txn,
-    key_unchanged_condition,
+    key_unchanged_since_read_condition,
     prefix_end,
 )
 from placement.runtime.clock import Clock, Randomness
@@ -125,7 +125,7 @@ class TrafficLog:
                 if kv is None:
                     changes += _expired_slot_deletions(span, number)
             compares = [
-                key_unchanged_condition(name, 0 if kv is None else kv.mod_revision)
+                key_unchanged_since_read_condition(name, kv)
                 for name, kv in zip(names, found, strict=True)
             ]
             if (await self._metastore.txn(Txn(tuple(compares), tuple(changes)))).succeeded:

@@ -11,7 +11,14 @@ import logging
 
 from placement.errors import LeaseNotFound, MetastoreUnavailable
 from placement.membership.records import LEADERS, PROGRESS
-from placement.metastore.interface import DeleteRange, Metastore, Put, Txn, key_unchanged_condition
+from placement.metastore.interface import (
+    DeleteRange,
+    Metastore,
+    Put,
+    Txn,
+    key_unchanged_condition,
+    key_unchanged_since_read_condition,
+)
 from placement.metastore.key_watch import KeyWatch
 from placement.runtime.clock import Clock, pause_until_tick
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
@@ -94,7 +101,7 @@ class Leadership:
             (stored,) = await self._metastore.get_many([key])
             # Release 0.1.0 could leave a key without a lease, which would block the job forever.
             if stored is None or not stored.lease:
-                is_free = key_unchanged_condition(key, stored.mod_revision if stored else 0)
+                is_free = key_unchanged_since_read_condition(key, stored)
                 await self._metastore.txn(Txn((is_free,), (Put(key, self.name.encode(), lease),)))
                 (stored,) = await self._metastore.get_many([key])
         except LeaseNotFound:

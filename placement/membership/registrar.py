@@ -40,7 +40,7 @@ from placement.metastore.interface import (
     Metastore,
     Put,
     Txn,
-    key_unchanged_condition,
+    key_unchanged_since_read_condition,
 )
 from placement.metastore.key_watch import KeyWatch
 from placement.metastore.writes import write_if_unchanged
@@ -290,7 +290,7 @@ class NodeRegistrar:
             self._changed.set()
 
     async def _put(self, key: bytes, value: bytes, stored: KeyValue | None) -> bool:
-        before = key_unchanged_condition(key, 0 if stored is None else stored.mod_revision)
+        before = key_unchanged_since_read_condition(key, stored)
         done = await self._metastore.txn(
             Txn((before, *self._cluster), (Put(key, value, self._lease),))
         )

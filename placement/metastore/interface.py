@@ -316,6 +316,11 @@ def key_unchanged_condition(key: bytes, mod_revision: int) -> Compare:
     return Compare(key, ComparedKeyProperty.MOD_REVISION, CompareOperator.EQUAL, mod_revision)
 
 
+def key_unchanged_since_read_condition(key: bytes, found: KeyValue | None) -> Compare:
+    """Return a comparison that holds if the key is still as a read found it, or still absent."""
+    return key_unchanged_condition(key, 0 if found is None else found.mod_revision)
+
+
 def key_exists_condition(key: bytes) -> Compare:
     return Compare(key, ComparedKeyProperty.MOD_REVISION, CompareOperator.GREATER, 0)
 

@@ -40,7 +40,6 @@ from gateway.metadata.transactions.retry import Transactions
 from gateway.metadata.transactions.space_reserve import USE_RESERVE
 from gateway.s3.history_names import KEEP_SECONDS_MAX, SNAPSHOT_NAME_LENGTH_MAX, is_snapshot_name
 from placement.metastore.interface import (
-    Compare,
     DeleteRange,
     KeyValue,
     Metastore,
@@ -49,7 +48,7 @@ from placement.metastore.interface import (
     Range,
     RangeResult,
     Txn,
-    key_unchanged_condition,
+    key_unchanged_since_read_condition,
     prefix_end,
 )
 from placement.runtime.attempts import Attempts
@@ -138,7 +137,7 @@ class BucketHistory:
                 writes += (Put(head_key, encode(HistoryHead(bucket=name))),)
             compares = (
                 entry.unchanged,
-                _unchanged_since_read_condition(head_key, first_or_none(head)),
+                key_unchanged_since_read_condition(head_key, first_or_none(head)),
             )
             # The next read shows whether an attempt with an unknown outcome was applied.
             if (await self._transactions.run(Txn(compares, writes))).succeeded:
@@ -234,8 +233,8 @@ class BucketHistory:
             applied = await self._transactions.run(
                 Txn(
                     (
-                        _unchanged_since_read_condition(key, found),
-                        _unchanged_since_read_condition(head_key, found_head),
+                        key_unchanged_since_read_condition(key, found),
+                        key_unchanged_since_read_condition(head_key, found_head),
                     ),
                     (DeleteRange(key), Put(head_key, encode(head))),
                 )
@@ -303,10 +302,6 @@ def _history_settings_writes(
         settings.generation_started_us,
     )
     return (*bucket_record_writes(entry.name, record), *recorded)
-
-
-def _unchanged_since_read_condition(key: bytes, found: KeyValue | None) -> Compare:
-    return key_unchanged_condition(key, 0 if found is None else found.mod_revision)
 
 
 def _snapshot_key(entry: BucketEntry, snapshot: str) -> bytes:

@@ -23,7 +23,7 @@ from placement.metastore.interface import (
     RangeResult,
     Txn,
     key_absent_condition,
-    key_unchanged_condition,
+    key_unchanged_since_read_condition,
 )
 
 
@@ -55,7 +55,7 @@ def rename_history_head_txn(bucket_id: bytes, found: KeyValue | None, name: str)
     """Return the transaction that updates the bucket name stored with a bucket's history."""
     key = history_keys.head_key(bucket_id)
     head = msgspec.structs.replace(decode_head(found), bucket=name)
-    unchanged = key_unchanged_condition(key, 0 if found is None else found.mod_revision)
+    unchanged = key_unchanged_since_read_condition(key, found)
     return Txn((unchanged,), (Put(key, encode(head)),))
 
 

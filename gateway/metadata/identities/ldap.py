@@ -21,15 +21,14 @@ from gateway.metadata.identities.records import read_records
 from gateway.metadata.records import decode, encode
 from placement.metastore.interface import (
     OPERATIONS_MAX,
-    Compare,
     DeleteRange,
     KeyValue,
     Operation,
     Put,
     Txn,
-    key_absent_condition,
     key_exists_condition,
     key_unchanged_condition,
+    key_unchanged_since_read_condition,
 )
 from placement.metastore.pages import iter_keys_with_prefix
 
@@ -93,7 +92,9 @@ class LdapRecords:
                 sealed_password=sealed,
                 directory_id=directory_id,
             )
-            if await self._commit(Txn((_unchanged(key, found),), (Put(key, encode(record)),))):
+            if await self._commit(
+                Txn((key_unchanged_since_read_condition(key, found),), (Put(key, encode(record)),))
+            ):
                 return
 
     async def delete_settings(self) -> None:
@@ -103,7 +104,7 @@ class LdapRecords:
         while await attempts.next():
             (found,) = await self._metastore.get_many([key])
             if found is None or await self._commit(
-                Txn((_unchanged(key, found),), (DeleteRange(key),))
+                Txn((key_unchanged_since_read_condition(key, found),), (DeleteRange(key),))
             ):
                 return
 
@@ -145,7 +146,7 @@ class LdapRecords:
             current = None if found is None else decode(LdapUserRecord, found.value)
             record = _user_record(user, max(ends_ms, current.sessions_end_ms if current else 0))
             if record == current or await self._commit(
-                Txn((_unchanged(key, found),), (Put(key, encode(record)),))
+                Txn((key_unchanged_since_read_condition(key, found),), (Put(key, encode(record)),))
             ):
                 return
 
@@ -211,17 +212,13 @@ class LdapRecords:
                 key_exists_condition(keys.identity(keys.ROOT_ACCOUNT_ID, each))
                 for each in sorted(new - old)
             )
-            if await self._commit(Txn((_unchanged(key, found), *policies_exist), writes)):
+            if await self._commit(
+                Txn((key_unchanged_since_read_condition(key, found), *policies_exist), writes)
+            ):
                 return
 
     async def _commit(self, txn: Txn) -> bool:
         return (await self._identities.transactions.run(txn)).succeeded
-
-
-def _unchanged(key: bytes, found: KeyValue | None) -> Compare:
-    if found is None:
-        return key_absent_condition(key)
-    return key_unchanged_condition(key, found.mod_revision)
 
 
 def _user_record(user: DirectoryUser, sessions_end_ms: int) -> LdapUserRecord:

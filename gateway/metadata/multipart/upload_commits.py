@@ -51,6 +51,7 @@ from placement.metastore.interface import (
     Txn,
     key_absent_condition,
     key_unchanged_condition,
+    key_unchanged_since_read_condition,
     prefix_end,
 )
 from placement.metastore.transactions import matches
@@ -131,7 +132,7 @@ async def commit_part(
             compares = (
                 bucket.unchanged,
                 key_unchanged_condition(upload.key, upload.mod_revision),
-                key_unchanged_condition(part_key, 0 if previous is None else previous.mod_revision),
+                key_unchanged_since_read_condition(part_key, previous),
                 key_absent_condition(garbage_key),
                 *stored.compares,
             )

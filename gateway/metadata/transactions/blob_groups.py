@@ -53,6 +53,7 @@ from placement.metastore.interface import (
     Txn,
     key_absent_condition,
     key_unchanged_condition,
+    key_unchanged_since_read_condition,
     prefix_empty_condition,
     prefix_end,
 )
@@ -185,10 +186,7 @@ async def claim(metastore: Metastore, group: bytes, owner_key: bytes, *, now_ms:
         entry = GarbageRecord(commit_id=b"", queued_ms=now_ms, group=group, owner_key=owner_key)
         queued_revision = 0
     compares = (
-        *(
-            key_unchanged_condition(key, present[key].mod_revision if key in present else 0)
-            for key in owners
-        ),
+        *(key_unchanged_since_read_condition(key, present.get(key)) for key in owners),
         prefix_empty_condition(references),
         key_unchanged_condition(garbage_key, queued_revision),
     )
@@ -216,7 +214,7 @@ async def _release_append_base(metastore: Metastore, base: KeyValue, now_ms: int
     return Txn(
         (
             key_unchanged_condition(base.key, base.mod_revision),
-            key_unchanged_condition(garbage_key, 0 if queued is None else queued.mod_revision),
+            key_unchanged_since_read_condition(garbage_key, queued),
         ),
         (
             DeleteRange(base.key),
@@ -284,7 +282,7 @@ async def build_replay_guard_compares(
         [Range(garbage), Range(keys.WRITE_WINDOWS, prefix_end(keys.WRITE_WINDOWS), keys_only=True)]
     )
     return (
-        key_unchanged_condition(garbage, queued.kvs[0].mod_revision if queued.kvs else 0),
+        key_unchanged_since_read_condition(garbage, next(iter(queued.kvs), None)),
         window_compare([keys.write_window_number(kv.key) for kv in opened.kvs]),
     )
 

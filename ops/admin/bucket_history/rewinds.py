@@ -64,6 +64,7 @@ from placement.metastore.interface import (
     Txn,
     key_absent_condition,
     key_unchanged_condition,
+    key_unchanged_since_read_condition,
 )
 from placement.runtime.clock import Clock
 
@@ -224,10 +225,7 @@ class RewindService:
         )
         compares = (
             key_unchanged_condition(source.key, source.mod_revision),
-            *(
-                key_unchanged_condition(key, kv.mod_revision if kv else 0)
-                for key, kv in pins.items()
-            ),
+            *(key_unchanged_since_read_condition(key, kv) for key, kv in pins.items()),
         )
         has_future_dates = not request.snapshot and expiry_rules.has_future_dates(
             decode_head(head), source.history_settings, self._clock.now_ns() // 1000

@@ -26,6 +26,7 @@ from placement.metastore.interface import (
     Range,
     Txn,
     key_unchanged_condition,
+    key_unchanged_since_read_condition,
 )
 from placement.metastore.postgres.loading import DatabaseLoader
 from placement.runtime.clock import Clock, Randomness
@@ -127,11 +128,7 @@ class MetadataMove:
                     msgspec.structs.replace(
                         self._record, phase=MovePhase.SWITCHED, map_pointer=pointer
                     ),
-                    (
-                        key_unchanged_condition(
-                            keys.MAP_CURRENT, pointer.mod_revision if pointer else 0
-                        ),
-                    ),
+                    (key_unchanged_since_read_condition(keys.MAP_CURRENT, pointer),),
                     (UNREADABLE_MAP, POINTER_TO_UNREADABLE_MAP),
                 )
         self._copy.remember_map_pointer(self._record.map_pointer)

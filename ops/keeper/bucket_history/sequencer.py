@@ -36,7 +36,7 @@ from placement.metastore.interface import (
     KeyValue,
     Put,
     Range,
-    key_unchanged_condition,
+    key_unchanged_since_read_condition,
     prefix_end,
 )
 from placement.metastore.writes import split_by_weight
@@ -153,8 +153,8 @@ class Sequencer:
             return  # the head and the pending changes are restored at different times
         if not found.kvs:
             raise RecordError("the head of its history is missing")
-        no_rebuild = key_unchanged_condition(
-            keys.METADATA_REBUILT, rebuilt.kvs[0].mod_revision if rebuilt.kvs else 0
+        no_rebuild = key_unchanged_since_read_condition(
+            keys.METADATA_REBUILT, next(iter(rebuilt.kvs), None)
         )
         writer = HeadWriter(
             self._metadata.transactions,

@@ -7,7 +7,14 @@ transactions require that no other leader has written since.
 
 from gateway.metadata import keys
 from placement.membership.leadership import leader_key
-from placement.metastore.interface import Compare, Metastore, Put, Txn, key_unchanged_condition
+from placement.metastore.interface import (
+    Compare,
+    Metastore,
+    Put,
+    Txn,
+    key_unchanged_condition,
+    key_unchanged_since_read_condition,
+)
 
 LEADER_TERM_KEY = keys.REPAIR + b"leader"
 
@@ -41,9 +48,7 @@ class LeadershipFence:
             (leader,) = await self._membership.get_many([self._leader_key])
             if leader is None or leader.mod_revision != term:
                 return False
-            unchanged = key_unchanged_condition(
-                LEADER_TERM_KEY, stored.mod_revision if stored else 0
-            )
+            unchanged = key_unchanged_since_read_condition(LEADER_TERM_KEY, stored)
             await self._metastore.txn(Txn((unchanged,), (Put(LEADER_TERM_KEY, value),)))
 
     async def is_intact(self) -> bool:
