@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 from urllib.parse import quote
 
 import msgspec
@@ -30,15 +30,20 @@ The deletion clears the identity cache.
 """
 
 
-def root_principal(account: AccountRecord, access_key: str) -> Principal:
+def _build_principal(account: AccountRecord, access_key: str, **caller_fields: Any) -> Principal:
+    """Build a principal in one step, because its fast path is derived from the caller's fields."""
     return Principal(
         account_id=account.account_id,
         canonical_id=account.canonical_id,
         name=account.name,
         email=account.email,
         access_key=access_key,
-        is_root=account.is_root,
+        **caller_fields,
     )
+
+
+def root_principal(account: AccountRecord, access_key: str) -> Principal:
+    return _build_principal(account, access_key, is_root=account.is_root)
 
 
 async def load_entity_principal(
@@ -54,12 +59,9 @@ async def load_entity_principal(
         return None
     record = decode(IamRecord, found.value)
     is_user = record.kind == iam.USER.letter
-    return Principal(
-        account_id=account.account_id,
-        canonical_id=account.canonical_id,
-        name=account.name,
-        email=account.email,
-        access_key=access_key,
+    return _build_principal(
+        account,
+        access_key,
         user=record.name if is_user else "",
         user_id=unique_id,
         user_path=record.path,
@@ -104,12 +106,9 @@ async def _load_ldap_principal(
         replace(policy, statements=tuple(each for each in policy.statements if not each.allows))
         for policy in await _load_managed_policies(metastore, account.account_id, inherited)
     )
-    return Principal(
-        account_id=account.account_id,
-        canonical_id=account.canonical_id,
-        name=account.name,
-        email=account.email,
-        access_key=access_key,
+    return _build_principal(
+        account,
+        access_key,
         user=f"ldap/{user.name}",  # no IAM user has a slash in its name
         user_id=user_id,
         policies=_DENY_ALL_POLICIES if any(each.denies_all for each in attachments) else policies,
