@@ -342,6 +342,10 @@ class StoreClient:
         return self._session.can_manage_users
 
     @property
+    def is_ldap_user(self) -> bool:
+        return self._session.is_ldap_user
+
+    @property
     def is_root(self) -> bool:
         """Whether the session has the account's root credentials, which allow everything."""
         return self._session.is_root

@@ -31,7 +31,7 @@ async def _own_keys_page(request: Request, store: StoreClient) -> Response:
     is_store_root = store.is_root and caller["Account"] == ROOT_ACCOUNT_ID
     # A role has no keys, and the key of the store's root comes from its configuration.
     can = OwnPermissions({})
-    if not role and not is_store_root and ":ldap-user/" not in arn:
+    if not role and not is_store_root and not store.is_ldap_user:
         can = await check_permissions(store, (KEY_ACTIONS, [arn]))
     return render(
         request,
