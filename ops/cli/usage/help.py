@@ -14,6 +14,7 @@ from ops.cli.usage.tree import Command, Parameter
 WIDTH: Final = 80
 _LABEL_WIDTH_MAX: Final = 24
 """The widest label that shares a line with its description."""
+_SPACE_BEFORE_OPTION_OR_SETTING: Final = re.compile(r" (?=--|'?[a-z_]+_[a-z]+=)")
 
 VALUE_FORMATS: Final = {
     "SIZE": "Bytes, or a number and a unit. G and GB are 1000^3 bytes; Gi and GiB are 1024^3 bytes."
@@ -112,9 +113,7 @@ def _example_lines(command: Command) -> Iterator[str]:
             yield from _wrap(line, "  ", "  # ")
             continue
         current = " "
-        for piece in re.split(
-            r" (?=--|'?[a-z_]+_[a-z]+=)", line
-        ):  # break before options and settings
+        for piece in _SPACE_BEFORE_OPTION_OR_SETTING.split(line):
             if len(current) + len(piece) + len("  \\") > WIDTH:
                 yield f"{current} \\"
                 current = "     "
