@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -42,7 +43,7 @@ def expect(store: StoreProcess, outcome: str, *keys: tuple[str, str]) -> None:
     )
 
 
-def sync(store: StoreProcess) -> dict[str, dict]:
+def sync(store: StoreProcess) -> dict[str, dict[str, Any]]:
     """Recheck, whether or not all users can be verified, and return the users by name."""
     store.run_admin("ldap", "sync")
     return {each["name"]: each for each in store.admin("ldap", "users")}
