@@ -16,7 +16,7 @@ from gateway.domain.ldap.accounts import (
     is_account_disabled,
 )
 from gateway.domain.ldap.settings import LdapSettings
-from gateway.ldap.errors import DirectoryError
+from gateway.ldap.errors import DirectoryError, InvalidUserEntry
 
 if TYPE_CHECKING:
     from gateway.ldap.connection import Entry, LdapConnection
@@ -37,9 +37,10 @@ class DirectoryLookups:
         self._attributes = tuple(filter(None, (*ACCOUNT_ATTRIBUTES, self._name_attribute)))
         self._parents_by_group: dict[str, list[Entry]] = {}
         self._working_searches: set[tuple[str, str]] = set()
+        self._are_groups_visible = False
 
     def check_settings(self) -> list[str]:
-        """Search every base, and return a warning for each in which the filter finds nothing."""
+        """Search every base, and return a warning for each that looks empty or incomplete."""
         settings = self._settings
         searches = [(base, settings.user_filter) for base in settings.user_bases]
         searches += [(base, settings.group_filter) for base in settings.group_bases]
@@ -47,13 +48,13 @@ class DirectoryLookups:
             _empty_search_message(base, template)
             for base, template in searches
             if not self._finds_anything(base, template)
-        ]
+        ] + [_referral_message(base) for base in settings.group_bases if self._has_referral(base)]
 
     def require_working_searches(self) -> None:
-        """Raise DirectoryError if the settings can find no user at all, or no group at all."""
+        """Raise DirectoryError if the settings can find no user at all, or may miss groups."""
         self.check_settings()
         self._require_any_match(self._settings.user_bases, self._settings.user_filter)
-        self._require_any_match(self._settings.group_bases, self._settings.group_filter)
+        self._require_visible_groups()
 
     def authenticate(self, name: str, password: str) -> DirectoryUser | None:
         """Return the user, or None if the name or password is wrong or the account is disabled."""
@@ -86,22 +87,44 @@ class DirectoryLookups:
 
     def recheck(self, known: DirectoryUser, *, trusts_empty_results: bool = False) -> DirectoryUser:
         """Return the current state of a known user, who may have been moved or renamed."""
+        try:
+            return self._recheck(
+                known.in_directory(self._settings.directory_id), trusts_empty_results
+            )
+        except InvalidUserEntry:
+            return known._replace(
+                state=AccountState.INVALID, directory_id=self._settings.directory_id
+            )
+
+    def _recheck(self, known: DirectoryUser, trusts_empty_results: bool) -> DirectoryUser:
         entry = self._find_known_entry(known)
         if entry is None:
-            if known.state is not AccountState.REMOVED and not trusts_empty_results:
+            if self._is_replaced(known):
+                return known._replace(state=AccountState.REPLACED)
+            if known.state.has_entry and not trusts_empty_results:
                 settings = self._settings
                 self._verify_absence(known.dn, settings.user_bases, settings.user_filter)
             return known._replace(state=AccountState.REMOVED)
         user = self._describe_user(entry, known.name)
         if user.state is not AccountState.ACTIVE:
-            return user._replace(entry_id=known.entry_id, groups=known.groups)
+            # A new name is validated, and therefore stored, only when the account is active.
+            return user._replace(name=known.name, entry_id=known.entry_id, groups=known.groups)
         if known.entry_id and not user.entry_id:
             if not trusts_empty_results:
                 raise DirectoryError(f"the lookup account may no longer read the ID of {user.dn}")
             return known._replace(state=AccountState.REMOVED)
         if not trusts_empty_results:
-            self.verify_groups(user, known.groups)
+            # A fault in one base must not delay the loss of a group in another.
+            if known.state is AccountState.ACTIVE and set(user.groups) < set(known.groups):
+                self._verify_lost_groups(user, known.groups)
+            else:
+                self.verify_groups(user, known.groups)
         return user._replace(entry_id=known.entry_id)  # which the user's keys depend on
+
+    def _is_replaced(self, known: DirectoryUser) -> bool:
+        entry = self.find_entry(known.dn, self._settings.user_bases)
+        entry_id = "" if entry is None else find_entry_id(entry.attributes)
+        return bool(known.entry_id and entry_id) and entry_id != known.entry_id
 
     def _find_known_entry(self, known: DirectoryUser) -> "Entry | None":
         """Return a user's entry if the user filter matches it, or may exclude it as disabled."""
@@ -128,11 +151,27 @@ class DirectoryLookups:
 
         A missing group matters even without its grants, because its policies may deny something.
         """
-        bases, template = self._settings.group_bases, self._settings.group_filter
-        if not user.groups:
-            self._require_any_match(bases, template)
+        self._require_visible_groups()
+        self._verify_lost_groups(user, earlier_groups)
+
+    def _verify_lost_groups(self, user: DirectoryUser, earlier_groups: Iterable[str]) -> None:
         for group in set(earlier_groups) - set(user.groups):
-            self._verify_absence(group, bases, template)
+            self._verify_absence(group, self._settings.group_bases, self._settings.group_filter)
+
+    def _require_visible_groups(self) -> None:
+        """Raise DirectoryError if any group base may be unreadable, or contains a referral."""
+        if self._are_groups_visible:
+            return
+        for base in self._settings.group_bases:
+            if self._has_referral(base):
+                raise DirectoryError(_referral_message(base))
+            self._require_any_match([base], self._settings.group_filter)
+        self._are_groups_visible = True
+
+    def _has_referral(self, group_base: str) -> bool:
+        """Servers return their referrals whatever the filter is, so search for no real member."""
+        query = names.fill_filter(self._settings.group_filter, name=group_base, dn=group_base)
+        return self._connection.has_referral(group_base, query)
 
     def _require_any_match(self, bases: Sequence[str], template: str) -> None:
         """Raise DirectoryError if the bases have entries, but the filter can find none of them."""
@@ -181,7 +220,9 @@ class DirectoryLookups:
     def _search_user(self, name: str) -> "Entry | None":
         found = self._search_users(name)
         if len(found) > 1:
-            raise DirectoryError(f"user_dn_search_filter matches {len(found)} entries for {name!r}")
+            raise InvalidUserEntry(
+                f"user_dn_search_filter matches {len(found)} entries for {name!r}"
+            )
         return next(iter(found), None)
 
     def _name_of(self, entry: "Entry") -> str:
@@ -192,16 +233,22 @@ class DirectoryLookups:
         try:
             return is_account_disabled(entry.attributes, self._now_ms)
         except ValueError:
-            raise DirectoryError(f"the account status of {entry.dn} is not a number") from None
+            raise InvalidUserEntry(f"the account status of {entry.dn} is malformed") from None
 
     def _describe_user(self, entry: "Entry", given_name: str) -> DirectoryUser:
         name = self._name_of(entry) or names.fold_text(given_name)
-        user = DirectoryUser(name, entry.dn, find_entry_id(entry.attributes), AccountState.DISABLED)
+        user = DirectoryUser(
+            name,
+            entry.dn,
+            find_entry_id(entry.attributes),
+            AccountState.DISABLED,
+            directory_id=self._settings.directory_id,
+        )
         if self._is_disabled(entry):
             return user
         # Policies grant folders by name, so a name must not reach into another user's folder.
         if "/" in name:
-            raise DirectoryError(f"the name of {entry.dn} contains a slash")
+            raise InvalidUserEntry(f"the name of {entry.dn} contains a slash")
         if names.fold_text(name) != names.fold_text(given_name):
             self._search_user(name)  # fails if another entry has the name too
         return user._replace(state=AccountState.ACTIVE, groups=self._find_groups(name, entry))
@@ -221,7 +268,7 @@ class DirectoryLookups:
                 continue
             groups.add(group.dn)
             if len(groups) > GROUPS_MAX:
-                raise DirectoryError(f"{user.dn} is in more than {GROUPS_MAX} groups")
+                raise InvalidUserEntry(f"{user.dn} is in more than {GROUPS_MAX} groups")
             if is_nested:
                 if group.dn not in self._parents_by_group:
                     self._parents_by_group[group.dn] = self._search_groups(group.raw_dn, group)
@@ -232,6 +279,10 @@ class DirectoryLookups:
         query = names.fill_filter(self._settings.group_filter, name=name, dn=member.raw_dn)
         bases = self._settings.group_bases
         return [entry for base in bases for entry in self._connection.search(base, query)]
+
+
+def _referral_message(base: str) -> str:
+    return f"{base} contains a referral, which may hide groups: choose group bases without one"
 
 
 def _empty_search_message(base: str, template: str) -> str:
