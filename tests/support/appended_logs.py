@@ -14,13 +14,15 @@ class Log:
     key: str
     arguments: dict[str, str] = field(default_factory=dict)
     data: bytearray = field(default_factory=bytearray)
+    is_text: bool = False
+    """Whether the bytes are hexadecimal digits, which can be compressed."""
 
     @property
     def named(self) -> dict[str, str]:
         return {"Bucket": self.bucket, "Key": self.key}
 
     def append(self, size: int, **more: Any) -> Any:
-        body = os.urandom(size)
+        body = os.urandom(size).hex()[:size].encode() if self.is_text else os.urandom(size)
         done = self.s3.put_object(
             **self.named, Body=body, WriteOffsetBytes=len(self.data), **self.arguments, **more
         )

@@ -10,11 +10,13 @@ from botocore.exceptions import ClientError
 from ops.config.environment import CANARY_SECONDS, SNAPSHOT_SECONDS
 from tests.functional.bucket_history.test_history_model import FAST_KEEPER, SHORT_DAYS, leftovers
 from tests.functional.bucket_history.test_history_recovery import await_repair, lose_drives, rebuild
+from tests.functional.drive_checks import locate
 from tests.functional.importing.import_command import ImportCommand
 from tests.support import replicated_buckets
 from tests.support.appended_logs import Log
 from tests.support.cluster_clients import client_of
 from tests.support.local_cluster import OSTRAKA
+from tests.support.mounted_stores import new_store
 from tests.support.small_cluster import small_cluster
 from tests.support.store_process import PROGRAM, served
 from tests.support.waiting import eventually
@@ -27,8 +29,8 @@ FEW_INLINE_PARTS: dict[str, float] = {"gateway.metadata.objects.appends.INLINE_P
 CONSTANTS = FAST_KEEPER | FEW_INLINE_PARTS
 
 
-def write_log(s3, bucket, key="log", **arguments):
-    log = Log(s3, bucket, key, arguments)
+def write_log(s3, bucket, key="log", *, is_text=False, **arguments):
+    log = Log(s3, bucket, key, arguments, is_text=is_text)
     for size in (700_000, 200_000, 50_000, 20_000, 5_000, 2_000, 500, *[100] * 10):
         log.append(size)
     return log
@@ -56,6 +58,54 @@ def test_appends_survive_lost_drives_and_a_rebuild_and_can_be_rewound(tmp_path: 
         assert log.read() == log.data
         store.admin("bucket", "rewind", "logs", "--to", "then")
         assert log.read() == earlier
+
+
+def test_appends_survive_a_drain_a_change_of_scheme_and_lost_drives(tmp_path: Path) -> None:
+    def append_to_all(*sizes):
+        for log in logs:
+            for size in sizes:
+                log.append(size)
+
+    def restart():
+        s3 = store.start().client()
+        for log in logs:
+            log.s3 = s3
+
+    store, mounts = new_store(tmp_path, 7)
+    store.options += ("--scheme", "4+2")
+    store.constants |= FEW_INLINE_PARTS
+    try:
+        s3 = store.start().client()
+        for bucket in ("plain", "compressed"):
+            s3.create_bucket(Bucket=bucket)
+        store.admin("bucket", "compression", "compressed", "on")
+        logs = [
+            write_log(s3, bucket, key, is_text=True)
+            for bucket in ("plain", "compressed")
+            for key in ("a", "b")
+        ]
+        plain, compressed = (
+            sum(blob["size_bytes"] for blob in locate(store, "a", bucket))
+            for bucket in ("plain", "compressed")
+        )
+        assert compressed < 0.8 * plain
+        store.admin("drive", "drain", str(mounts[0]))
+        append_to_all(3000)
+        eventually(lambda: not store.admin("status")["moving"], 90)
+        assert store.stop() == 0
+        store.options = (*store.options[:-1], "3+2")
+        restart()
+        append_to_all(40_000, 10)
+        assert {"3+2", "4+2"} <= {blob["scheme"] for blob in locate(store, "a", "plain")}
+        store.kill()
+        for mount in mounts[:3]:  # the drained drive, and two that are in use
+            shutil.rmtree(mount)
+            mount.mkdir()
+        restart()
+        for log in logs:
+            assert log.read() == log.data, log.named
+    finally:
+        store.kill()
 
 
 def test_appends_after_the_last_metadata_snapshot_are_put_back(tmp_path: Path) -> None:
