@@ -4,7 +4,7 @@ None of them moves a shard, because each stored blob keeps the class in its id.
 """
 
 import dataclasses
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from placement.balance import FULL_BALANCE_TOLERANCE, balance_classes
 from placement.cluster_map import EXTENDED_OBJECTS_FORMAT, ClusterMap, DriveState
@@ -87,3 +87,20 @@ def with_bucket_scheme_added(current: ClusterMap, scheme: Scheme) -> ClusterMap:
     require_scheme_fits(current, scheme)
     after = with_bucket_schemes(current, (*current.bucket_schemes, scheme))
     return dataclasses.replace(after, epoch=Epoch(current.epoch + 1))
+
+
+def with_counted_schemes(
+    current: ClusterMap, counted: Collection[Scheme], *, is_complete: bool
+) -> ClusterMap:
+    """Return a map that lists the schemes which a count of all blobs found on drive classes.
+
+    The count must have begun under `current`. Unless it is complete, it can only add schemes.
+    Narrower forms of a listed scheme are left out, so that small blobs do not change the map.
+    """
+    kept = set(current.active_schemes if is_complete else current.stored_schemes)
+    for scheme in sorted(counted, key=lambda one: one.k, reverse=True):
+        if not any(one.covers(scheme) for one in kept):
+            kept.add(scheme)
+    return dataclasses.replace(
+        current, epoch=Epoch(current.epoch + 1), stored_schemes=frozenset(kept)
+    )

@@ -53,6 +53,7 @@ class _StoredMap(msgspec.Struct, frozen=True, array_like=True):
     drive_class_by_storage_class: dict[str, str] = {}
     bucket_schemes: list[tuple[int, int, int, str]] = []
     small_object_bytes: int = 0
+    retired_schemes: list[tuple[int, int, str]] = []
 
 
 class _StoredDrive(msgspec.Struct, frozen=True, array_like=True):
@@ -150,13 +151,20 @@ class ClusterMap:
     """The store's format if it is at least `BUCKET_HISTORY_FORMAT`, and otherwise 0. Every process
     reads the map when it starts, and a release that does not know the format rejects the map."""
     bucket_schemes: tuple[Scheme, ...] = ()
-    """The schemes with a drive class that buckets have, for health and for checks of changes."""
+    """The schemes with a drive class that buckets have. Writes use a class only if it is named."""
     small_object_bytes: int = 0
     """If positive, blobs whose scheme names no drive class go to the SSDs up to this size, and to the
     hard disks above it."""
+    stored_schemes: frozenset[Scheme] = frozenset()
+    """The schemes that may have blobs on a drive class, with the default stripe size.
+
+    Every map adds the schemes of its own settings and passes the set on to the next map, so no change
+    of a setting can forget one. Only the keeper's count removes any (`with_counted_schemes`).
+    """
 
     def __post_init__(self) -> None:
-        """Raise ValueError if the map is inconsistent."""
+        """Complete `stored_schemes`, and raise ValueError if the map is inconsistent."""
+        object.__setattr__(self, "stored_schemes", self.stored_schemes | self.active_schemes)
         slots = [drive.slot for drive in self.drives]
         ids = [drive.drive_id for drive in self.drives]
         if len(set(slots)) != len(slots) or len(set(ids)) != len(ids):
@@ -225,12 +233,27 @@ class ClusterMap:
         """Return all schemes with which new blobs are stored on a drive class."""
         return [*self.automatic_schemes(drive_class), *self.named_schemes(drive_class)]
 
+    @property
+    def active_schemes(self) -> frozenset[Scheme]:
+        """The part of `stored_schemes` that the current settings use for new blobs."""
+        return frozenset(
+            Scheme(one.k, one.m, drive_class=name)
+            for name in DRIVE_CLASSES
+            for one in self.schemes_on(name)
+        )
+
+    def stored_schemes_on(self, drive_class: str) -> list[Scheme]:
+        """Return the schemes that may have blobs on a drive class, widest first."""
+        schemes = (one for one in self.stored_schemes if one.drive_class == drive_class)
+        return sorted(schemes, key=lambda one: (one.width, one.k), reverse=True)
+
     def usual_scheme_on(self, drive_class: str) -> Scheme:
         """Return the scheme that estimates assume for a drive class, or for all drives with ""."""
         if not drive_class:
             return self.scheme
         usual = self.scheme if drive_class == HDD else self.scheme.copies
-        return next(iter(self.schemes_on(drive_class)), usual.on(drive_class))
+        schemes = self.schemes_on(drive_class) or self.stored_schemes_on(drive_class)
+        return next(iter(schemes), usual.on(drive_class))
 
     def encode(self) -> bytes:
         """Serialize the map as a version byte followed by MessagePack."""
@@ -257,6 +280,8 @@ class ClusterMap:
                 [(s.k, s.m, s.stripe_size_bytes, s.drive_class) for s in self.bucket_schemes],
                 self.small_object_bytes,
             ]
+            if retired := self.stored_schemes - self.active_schemes:  # optional trailing field
+                fields.append(sorted((s.k, s.m, s.drive_class) for s in retired))
         # Earlier releases take this byte for an unknown version of the map.
         prefix = bytes([self.stored_format - 1]) if self.stored_format else b""
         if self.balanced:
@@ -327,4 +352,7 @@ class ClusterMap:
             stored_format=stored_format,
             bucket_schemes=tuple(Scheme(*scheme) for scheme in stored.bucket_schemes),
             small_object_bytes=stored.small_object_bytes,
+            stored_schemes=frozenset(
+                Scheme(k, m, drive_class=name) for k, m, name in stored.retired_schemes
+            ),
         )

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.drive_classes import DRIVE_CLASSES
-from placement.hashing import DriveRanking, TopDrivesCache, drive_accepts_writes
+from placement.hashing import DriveRanking, Placement, TopDrivesCache, drive_accepts_writes
 from placement.ids import DriveId
 from placement.schemes import Scheme, widest_scheme_that_fits
 
@@ -64,18 +64,51 @@ def margins_of(
     """
     locations = tuple(locations)
     margins = []
+    overflowing: list[Scheme] = []
     for name in (drive_class,) if drive_class else DRIVE_CLASSES:
         wanted = [cluster.usual_scheme_on(name)] if drive_class else []
         own = cluster.drives_in_class(name)
+        overflowing += [one for one in cluster.stored_schemes_on(name) if 0 < len(own) < one.width]
         fitting = [
-            widest_scheme_that_fits(one, len(own)) for one in cluster.schemes_on(name) or wanted
+            widest_scheme_that_fits(one, len(own))
+            for one in cluster.stored_schemes_on(name) or wanted
         ]
         # A class with m drives or fewer takes no writes, and repair moves its shards to other drives.
         if on_class := frozenset(filter(None, fitting)):
             margins.append(_margins_on(own, on_class, cluster, offline, locations))
     if not (drive_class and margins):
         margins.append(_margins_on_all_drives(cluster, offline, locations))
-    return weakest_margins(margins)
+    weakest = weakest_margins(margins)
+    for scheme in overflowing:
+        machines, zones = _overflow_domain_margins(cluster, scheme, offline, locations)
+        weakest = weakest_margins([weakest, FailureMargins(weakest.drives, machines, zones)])
+    return weakest
+
+
+@lru_cache(maxsize=_MAPS_CACHED)
+def _overflow_domain_margins(
+    cluster: ClusterMap,
+    scheme: Scheme,
+    offline: frozenset[DriveId],
+    locations: tuple[DriveLocation, ...],
+) -> tuple[int, int]:
+    """Return how many machines and zones can fail for a scheme that is wider than its class.
+
+    Such blobs use every drive of the class and then others, so they are not spread evenly. A very
+    large map gets the lower bound of 0.
+    """
+    if len(cluster.drives) * cluster.partition_count > _DRIVE_PARTITION_PAIRS_MAX:
+        return 0, 0
+    hosts = {one.drive_id: (one.zone, one.host) for one in cluster.drives}
+    hosts |= {one.drive: (one.zone, one.host) for one in locations}
+    rows = Placement(cluster).of_class(scheme.drive_class).top_drives_per_partition(scheme.width)
+    spreads = {
+        tuple(sorted(hosts[one.drive_id] for one in row if one.drive_id not in offline))
+        for row in rows
+    }
+    machines = min(_domain_margin(one, len(one) - scheme.k) for one in spreads)
+    zones = min(_domain_margin([zone for zone, _ in one], len(one) - scheme.k) for one in spreads)
+    return max(machines, 0), max(zones, 0)
 
 
 def _margins_on_all_drives(
@@ -152,6 +185,36 @@ def is_as_safe_on_class(cluster: ClusterMap, on_class: Scheme, on_all: Scheme) -
     actual = worst_case_margins(own, on_class, frozenset())
     usual = worst_case_margins(drives, fitting, frozenset())
     return weakest_margins([actual, usual]) == usual
+
+
+class ClassWeakness(NamedTuple):
+    """A scheme that its drive class has too few drives for, or has them in too few machines or zones."""
+
+    scheme: Scheme
+    drives: int
+
+    @property
+    def is_too_small(self) -> bool:
+        return self.drives < self.scheme.width
+
+
+def find_class_weaknesses(cluster: ClusterMap, drive_class: str) -> list[ClassWeakness]:
+    """Return the widest stored scheme that does not fit a class, and the widest that is less safe there.
+
+    A retired class without drives has no weakness, because its blobs are placed like any others.
+    """
+    drives = len(cluster.drives_in_class(drive_class))
+    if not drives and not cluster.schemes_on(drive_class):
+        return []
+    schemes = cluster.stored_schemes_on(drive_class)
+    too_wide = [one for one in schemes if one.width > drives]
+    concentrated = [
+        one
+        for one in schemes
+        if one.width <= drives
+        and not all(is_as_safe_on_class(cluster, form, form) for form in (one, one.copies))
+    ]
+    return [ClassWeakness(one, drives) for one in (*too_wide[:1], *concentrated[:1])]
 
 
 def _max_shards_per_domain(sizes: Sequence[int], shards: int) -> list[int]:

@@ -45,6 +45,10 @@ class Scheme(msgspec.Struct, frozen=True):
         """Return this scheme on another drive class, or on all drives for ""."""
         return Scheme(self.k, self.m, self.stripe_size_bytes, drive_class)
 
+    def covers(self, other: "Scheme") -> bool:
+        """Return whether `other` is this scheme or a narrower form of it, on the same drive class."""
+        return (self.m, self.drive_class) == (other.m, other.drive_class) and self.k >= other.k
+
     @classmethod
     def parse(cls, text: str) -> "Scheme":
         """Parse a scheme such as "4+2", or raise ValueError."""

@@ -15,7 +15,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from gateway.domain.storage.write_plan import WritePlan, check_quorum
+from gateway.domain.storage.write_plan import WritePlan, check_quorum, is_on_retired_class
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
 from gateway.metadata.transactions.stored_blob import StoredBlob
@@ -290,7 +290,7 @@ class ObjectStore:
         Raises `PlacementChanged` if the partition's drive order changed or too few shards are where
         readers will look, because a shard must never be acknowledged on a draining or drained
         drive. Also raises it if the time limit for the commit (the write window) has passed,
-        because the shards may have been swept.
+        because the shards may have been swept, and if the blob's drive class has been retired.
         """
         self._topology.evict_cached_damage_marks(
             [
@@ -305,6 +305,8 @@ class ObjectStore:
         order = self._topology.write_order(BlobId(staged.ref.blob), len(preferred))
         if [drive.drive_id for drive in order[: len(preferred)]] != preferred:
             raise PlacementChanged("the cluster map has moved the blob to other drives")
+        if is_on_retired_class(self._topology.map, staged.plan.scheme, staged.requested_scheme):
+            raise PlacementChanged("the blob's drive class is no longer used")
         staged.map_compare = self._topology.map_compare
         # Ignore shards on draining drives: the rebalance may already have scanned them.
         eligible = {

@@ -79,7 +79,7 @@ def assess_health(inputs: HealthInputs) -> Health:
     problems += [
         *readability_problems(inputs, cluster, drives, margins.drives),
         *drive_problems(inputs, cluster, drives, is_readable=margins.drives >= 0),
-        *drive_class_problems(cluster, drives, keeper.class_schemes),
+        *drive_class_problems(cluster, drives),
         *redundancy_problems(inputs, cluster, drives, tolerance.drives, pending),
         *keeper_problems(inputs, cluster, pending),
         *orphan_problems(inputs),

@@ -9,8 +9,7 @@ from ops.health.result import DriveClassHealth, Problem, Tolerance
 from ops.health.tolerance import placement_margins
 from placement.cluster_map import ClusterMap, DriveState
 from placement.drive_classes import DRIVE_CLASSES, SSD
-from placement.failure_margins import FailureMargins, is_as_safe_on_class
-from placement.schemes import Scheme
+from placement.failure_margins import FailureMargins, find_class_weaknesses, is_as_safe_on_class
 from storage_node.interface import DriveCondition
 
 
@@ -57,36 +56,31 @@ def _class_margin(of_class: int, of_store: int, tolerated: int | None) -> int | 
     return min(of_class, tolerated) if tolerated < of_store else of_class
 
 
-def drive_class_problems(
-    cluster: ClusterMap, drives: Sequence[Drive], stored: Sequence[Scheme]
-) -> Iterator[Problem]:
-    """Yield the reasons why objects cannot be stored on their class, or are less safe there.
-
-    `stored` has the schemes of the objects that are already on a class.
-    """
+def drive_class_problems(cluster: ClusterMap, drives: Sequence[Drive]) -> Iterator[Problem]:
+    """Yield the reasons why objects cannot be stored on their class, or are less safe there."""
     for name in DRIVE_CLASSES:
         own = _drives_in_use(drives, name)
-        yield from _named_class_problems(cluster, own, name)
+        if unwritable := _unwritable_class_problem(cluster, own, name):
+            yield unwritable
         yield from _automatic_class_problems(cluster, own, name)
-        schemes = (*cluster.named_schemes(name), *(s for s in stored if s.drive_class == name))
-        if any(s.width <= len(own) and not is_as_safe_on_class(cluster, s, s) for s in schemes):
-            yield problem(Code.DRIVE_CLASS_CONCENTRATED, name=name)
+        for weakness in find_class_weaknesses(cluster, name):
+            if not weakness.is_too_small:
+                yield problem(Code.DRIVE_CLASS_CONCENTRATED, name=name)
+            elif not unwritable:
+                left, scheme = weakness.drives, str(weakness.scheme)
+                yield problem(Code.DRIVE_CLASS_TOO_SMALL, name=name, left=left, scheme=scheme)
 
 
-def _named_class_problems(
+def _unwritable_class_problem(
     cluster: ClusterMap, own: Sequence[Drive], name: str
-) -> Iterator[Problem]:
-    if not (schemes := cluster.named_schemes(name)):
-        return
+) -> Problem | None:
     writable = sum(drive.is_writable for drive in own)
+    needed = max((scheme.m + 1 for scheme in cluster.named_schemes(name)), default=0)
+    if writable >= needed:
+        return None
     full = sum(drive.report.condition is DriveCondition.FULL for drive in own)
-    needed = max(scheme.m for scheme in schemes) + 1
-    widest = max(schemes, key=lambda scheme: scheme.width)
-    if writable < needed:
-        code = Code.DRIVE_CLASS_FULL if writable + full >= needed else Code.DRIVE_CLASS_UNWRITABLE
-        yield problem(code, name=name, writable=writable, needed=needed)
-    elif len(own) < widest.width:
-        yield problem(Code.DRIVE_CLASS_TOO_SMALL, name=name, left=len(own), scheme=str(widest))
+    code = Code.DRIVE_CLASS_FULL if writable + full >= needed else Code.DRIVE_CLASS_UNWRITABLE
+    return problem(code, name=name, writable=writable, needed=needed)
 
 
 def _automatic_class_problems(

@@ -10,7 +10,6 @@ from ops.keeper.job_status import (
     RepairStatus,
     SweepStatus,
 )
-from placement.schemes import Scheme
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,8 +37,6 @@ class KeeperFindings:
     scanned_tolerance: int | None = None
     """How many drives the weakest blob could lose after the last scan. None without blobs."""
     counted_tolerance: int | None = None
-    class_schemes: tuple[Scheme, ...] = ()
-    """The schemes of the blobs on drive classes, which the cluster map may no longer name."""
     """How many of the drives that are online now the least redundant scanned blob can lose."""
     unreadable_blobs: int = 0
     damaged_records: int = 0
@@ -59,7 +56,6 @@ def keeper_findings_of(jobs: JobStatuses) -> KeeperFindings:
     blobs = {-1 if left == "lost" else int(left): one.blobs for left, one in counts.items()}
     counted = min((left for left, count in blobs.items() if count), default=None)
     unreadable = blobs.get(-1, 0) if counts else repair.unreadable
-    on_classes = repair.stored.class_schemes if repair.stored else None
     return KeeperFindings(
         is_running=jobs.repair is not None,
         has_scanned=bool(repair.epoch),
@@ -73,7 +69,6 @@ def keeper_findings_of(jobs: JobStatuses) -> KeeperFindings:
         misplaced_shards=repair.misplaced_shards or 0,
         scanned_tolerance=repair.tolerance,
         counted_tolerance=counted if counts else repair.tolerance,
-        class_schemes=tuple(Scheme(k, m, drive_class=name) for k, m, name in on_classes or ()),
         unreadable_blobs=max(unreadable, repair.unrepairable),
         damaged_records=repair.damaged_records.count,
         damaged_shards=jobs.scrub.damaged if jobs.scrub else 0,

@@ -6,7 +6,6 @@ from ops.health.drives import Drive
 from ops.health.inputs import HealthInputs, LocalMetadata, ObservedEtcdState
 from ops.health.keeper_findings import KeeperFindings
 from ops.health.result import Tolerance
-from placement.class_changes import with_bucket_schemes
 from placement.cluster_map import ClusterMap, DriveState
 from placement.failure_margins import DriveLocation, FailureMargins, margins_of, weakest_margins
 from placement.ids import DriveId
@@ -22,8 +21,6 @@ def placement_margins(
     a `drive_class`, only the objects on that class count.
     """
     keeper, locations = inputs.keeper, _locations_of(inputs, cluster)
-    if keeper.class_schemes:
-        cluster = with_bucket_schemes(cluster, (*cluster.bucket_schemes, *keeper.class_schemes))
     # Once a scan has run under the current map, its count covers whatever was not moved.
     is_scan_current = keeper.scanned_epoch is None or keeper.scanned_epoch >= cluster.epoch
     maps = [cluster, *(() if is_scan_current else inputs.earlier_maps)]

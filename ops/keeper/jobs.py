@@ -30,6 +30,7 @@ from ops.keeper.metadata_snapshots import SnapshotWriter
 from ops.keeper.notifications.delivery import EventDelivery
 from ops.keeper.notifications.event_targets import EventSender
 from ops.keeper.progress import ProgressEstimates
+from ops.keeper.repair.class_usage import record_class_usage
 from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
 from ops.keeper.repair.drive_last_seen import LastSeenRecorder
 from ops.keeper.repair.epoch_closing import (
@@ -97,11 +98,12 @@ class BackgroundJobs:
             refresh_map=clients.topology.refresh,
             may_delete=self._may_delete,
         )
+        self._maps = MapStore(clients.metastore)
         self.moves = EpochClosingJob(
             cluster_drive_conditions_reader(clients.membership)
             if clients.machine is None
             else local_drive_conditions_reader(clients.node),
-            MapStore(clients.metastore),
+            self._maps,
             lambda: self.repair.scan.progress,
             roles.scan_leadership,
         )
@@ -303,6 +305,15 @@ class BackgroundJobs:
 
         return step
 
+    async def _count_blobs(self) -> None:
+        """Record what the last count found on drive classes, and count again if that is due."""
+        scan, clients = self.repair.scan, self._clients
+        if (usage := scan.redundancy.class_usage) is not None:
+            await record_class_usage(
+                self._maps, clients.topology.map, usage, scan.progress.carry_over
+            )
+        await scan.redundancy.work()
+
     async def _record_last_seen(self) -> None:
         await (self.last_seen.poll() if self._should_drives_idle() else self.last_seen.work())
 
@@ -386,7 +397,7 @@ class BackgroundJobs:
             ),
             Job(
                 "census",
-                self._skip_while_drives_idle(scan.redundancy.work),
+                self._skip_while_drives_idle(self._count_blobs),
                 every_seconds=5.0,
                 election=REPAIR,
             ),

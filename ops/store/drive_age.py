@@ -12,7 +12,6 @@ from itertools import islice
 from gateway.metadata import keys
 from gateway.metadata.records import Record, RecordError, decode, encode
 from placement.cluster_map import ClusterMap
-from placement.drive_classes import DRIVE_CLASSES
 from placement.hashing import Placement
 from placement.ids import DriveId, Partition
 from placement.metastore.interface import (
@@ -50,7 +49,7 @@ class RolledBackDriveRecord(Record, frozen=True, kw_only=True):
 
 def restored_drives_exceed_parity(cluster: ClusterMap, restored: Set[DriveId]) -> bool:
     """Return whether a partition has more shards on rolled-back drives than parity shards."""
-    schemes = {cluster.scheme, *(s for name in DRIVE_CLASSES for s in cluster.schemes_on(name))}
+    schemes = {cluster.scheme, *cluster.stored_schemes}
     return any(_exceed_parity_of(scheme, cluster, restored) for scheme in schemes)
 
 

@@ -49,6 +49,13 @@ def test_map_bytes() -> None:
     assert ClusterMap.decode(SMALL_MAP_BYTES) == SMALL_MAP
 
 
+def test_retired_schemes_are_a_trailing_field_of_the_map() -> None:
+    retired = dataclasses.replace(SMALL_MAP, stored_schemes=frozenset([Scheme(8, 3).on(SSD)]))
+    stored = bytes.fromhex("05019b") + SMALL_MAP_BYTES[3:] + bytes.fromhex("91930803a3737364")
+    assert retired.encode() == stored
+    assert ClusterMap.decode(stored) == retired
+
+
 def test_schemes_in_records() -> None:
     for name, recorded in (("", (4, 2)), (SSD, (4, 2, 0)), (HDD, (4, 2, 1))):
         assert scheme_to_record(Scheme(4, 2, drive_class=name)) == recorded

@@ -61,17 +61,24 @@ def scheme_for_blob_size(wanted: Scheme, size_bytes: int) -> Scheme:
 
 
 def without_retired_class(cluster: ClusterMap, wanted: Scheme) -> Scheme:
-    """Drop a drive class that no bucket or storage class names, if it lacks drives for the scheme.
+    """Drop the drive class of a scheme that no bucket or storage class has on that class.
 
-    Appends and open uploads still ask for the class that their object began with.
+    Appends and open uploads still ask for the scheme that their object began with. If they got it,
+    no count could prove that the class is empty.
     """
     name = wanted.drive_class
-    is_retired = name and not cluster.named_schemes(name)
-    return (
-        wanted.on("")
-        if is_retired and len(cluster.drives_in_class(name)) < wanted.width
-        else wanted
-    )
+    if not name or any(one.covers(wanted) for one in cluster.named_schemes(name)):
+        return wanted
+    return wanted.on("")
+
+
+def is_on_retired_class(cluster: ClusterMap, planned: Scheme, requested: Scheme | None) -> bool:
+    """Return whether a blob was planned for a drive class that the map no longer uses for it."""
+    name = planned.drive_class
+    if not name or any(one.covers(planned) for one in cluster.schemes_on(name)):
+        return False
+    # The setting for small objects also applies to the schemes of buckets, which the map lacks.
+    return not cluster.small_object_bytes or bool(requested and requested.drive_class)
 
 
 def choose_drive_class(

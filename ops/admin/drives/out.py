@@ -84,7 +84,7 @@ def plan_declaring_drives_lost(
     current: ClusterMap,
     drives: Sequence[DriveView],
     names: Sequence[str],
-    stored_bytes: int | StoredBytes | None = None,
+    stored_bytes: StoredBytes | None = None,
 ) -> MapChangePlan:
     """Return the effect of declaring the named drives permanently lost. Raises MapChangeError."""
     lost = find_lost_drives(drives, names)

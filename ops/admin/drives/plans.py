@@ -16,7 +16,7 @@ from ops.admin.errors import Notice, notice
 from ops.store.drive_reports import USABLE_CONDITIONS
 from placement.cluster_map import ClusterMap, DriveState
 from placement.drive_classes import DRIVE_CLASSES
-from placement.failure_margins import is_as_safe_on_class
+from placement.failure_margins import ClassWeakness, find_class_weaknesses
 from placement.hashing import Placement
 from placement.ids import DriveId
 from placement.map_changes import DRIVE_DOMAIN_LENGTH, failure_domain_of
@@ -48,7 +48,7 @@ def plan_change(
     current: ClusterMap,
     new: ClusterMap,
     drives: Sequence[DriveView],
-    stored_bytes: int | StoredBytes | None = None,
+    stored_bytes: StoredBytes | None = None,
     before: Placement | None = None,
 ) -> MapChangePlan:
     """Compute which shards move if the map `current` is replaced by `new`.
@@ -58,11 +58,10 @@ def plan_change(
     """
     before, after = before or Placement(current), Placement(new)
     placed = [drive for drive in drives if drive.slot is not None]
-    if stored_bytes is None:
+    by_class = stored_bytes
+    if by_class is None:
         is_empty = not any(drive.shards for drive in placed)
         by_class = _used_bytes_by_class(() if is_empty else placed)
-    else:
-        by_class = {"": stored_bytes} if isinstance(stored_bytes, int) else stored_bytes
     used = sum(by_class.values())
     held: defaultdict[DriveId, float] = defaultdict(float)
     received: defaultdict[DriveId, float] = defaultdict(float)
@@ -167,33 +166,25 @@ def redundancy_warnings(cluster: ClusterMap, placement: Placement | None = None)
             f" it makes objects unreadable until it returns (tolerance {scheme.m})"
         )
         warnings.append(notice("domain_holds_too_many", message, worst=worst, width=scheme.width))
-    return warnings + _drive_class_warnings(cluster)
-
-
-def _drive_class_warnings(cluster: ClusterMap) -> list[Notice]:
-    warnings = []
     for name in DRIVE_CLASSES:
-        left = len(cluster.drives_in_class(name))
-        for scheme in dict.fromkeys(cluster.schemes_on(name)):
-            if left < scheme.width:
-                message = (
-                    f"{left} {name} drives are in use, too few for scheme {scheme}: the shards that"
-                    " do not fit are kept on drives of the other class"
-                )
-                warnings.append(
-                    notice(
-                        "drive_class_too_small", message, name=name, left=left, scheme=str(scheme)
-                    )
-                )
-            elif not is_as_safe_on_class(cluster, scheme, scheme):
-                message = (
-                    f"the {name} drives are in few machines or zones, so objects with scheme {scheme}"
-                    " survive fewer of those failures there than on all drives"
-                )
-                warnings.append(
-                    notice("drive_class_concentrated", message, name=name, scheme=str(scheme))
-                )
+        warnings += map(_drive_class_warning, find_class_weaknesses(cluster, name))
     return warnings
+
+
+def _drive_class_warning(weakness: ClassWeakness) -> Notice:
+    name, left, scheme = weakness.scheme.drive_class, weakness.drives, str(weakness.scheme)
+    if weakness.is_too_small:
+        message = (
+            f"{left} {name} drives are in use, too few for scheme {scheme}: the shards that do not"
+            " fit are kept on drives of the other class, and objects may survive fewer machine or"
+            " zone failures"
+        )
+        return notice("drive_class_too_small", message, name=name, left=left, scheme=scheme)
+    message = (
+        f"the {name} drives are in few machines or zones, so objects with scheme {scheme}"
+        " survive fewer of those failures there than on all drives"
+    )
+    return notice("drive_class_concentrated", message, name=name, scheme=scheme)
 
 
 def max_shards_per_domain(cluster: ClusterMap, placement: Placement | None = None) -> int:

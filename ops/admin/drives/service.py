@@ -138,9 +138,7 @@ class DriveService:
         await self._clients.topology.refresh()
         # Nodes of earlier releases report no classes, so the edit would take their drives for offline.
         await require_format_support(self._clients, EXTENDED_OBJECTS_FORMAT, "drive classes")
-        # An edit that is rejected must leave the stored format as it is.
-        await asyncio.to_thread(edit_with_classes, self._clients.topology.map)
-        await enable_stored_format(self._clients, EXTENDED_OBJECTS_FORMAT, "drive classes")
+        # The edit itself raises the stored format, so a rejected edit leaves the format as it is.
         return await MapStore(self._clients.metastore).change(edit_with_classes)
 
     async def _apply_drive_change(

@@ -115,6 +115,11 @@ class ScanProgress(msgspec.Struct):
             return 0
         return None if self.expected is None else max(self.expected - self.examined, 0)
 
+    def carry_over(self, old_epoch: int, new_epoch: int) -> None:
+        """Let a scan of one map also count for the next map, which has the same placement."""
+        if self.epoch == old_epoch:
+            self.epoch = new_epoch
+
     def pending_shard_count(self, live: frozenset[DriveId]) -> int:
         """Return the number of shards known to be missing.
 
@@ -493,7 +498,8 @@ class ShardScan:
         if scan is not self._scan:
             return
         self._scan = None
-        self.redundancy.store_scan_result(scan.counter, scan.began)
+        scan.counter.is_complete &= not (findings.damaged_records or findings.unlisted)
+        self.redundancy.store_scan_result(scan.counter, scan.began, findings.epoch)
         now, progress, live = self._view(), self.progress, frozenset(findings.live)
         # A drive that was offline during the scan, however briefly, may hold missing shards: scan
         # again.

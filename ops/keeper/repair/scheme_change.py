@@ -91,14 +91,18 @@ class ObjectReencoder:
         """Return the scheme that the record names, or the default scheme."""
         return scheme_from_record(record.scheme) or self._objects.schemes.default
 
-    def has_enough_drives_for(self, scheme: Scheme) -> bool:
-        """Return whether enough drives, of its drive class if it names one, accept `scheme`."""
-        if (
-            scheme.drive_class
-            and without_retired_class(self._objects.topology.map, scheme) == scheme
-        ):
-            return self._objects.topology.writable_count(scheme.drive_class) >= scheme.width
-        return self.live_drives() >= scheme.width
+    def has_enough_drives_for(self, scheme: Scheme, live_drives: int | None = None) -> bool:
+        """Return whether enough drives, of its drive class if it names one, accept `scheme`.
+
+        `live_drives` replaces the current number of writable drives in the whole store.
+        """
+        if scheme.width > (self.live_drives() if live_drives is None else live_drives):
+            return False
+        if not scheme.drive_class:
+            return True
+        topology = self._objects.topology
+        name = without_retired_class(topology.map, scheme).drive_class
+        return not name or topology.writable_count(name) >= scheme.width
 
     def with_storage_class(
         self, record: ObjectRecord, storage_class: str, bucket_scheme: RecordedScheme | None

@@ -12,6 +12,7 @@ import msgspec
 
 from gateway.objects.store import ObjectStore
 from ops.keeper.job_status import BlobAmount, RedundancyCount
+from ops.keeper.repair.class_usage import ClassUsage
 from ops.keeper.repair.loss_tolerance import loss_tolerance
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.shard_scan import (
@@ -24,6 +25,7 @@ from placement.drive_classes import drive_class_of
 from placement.ids import DriveId
 from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
+from placement.schemes import Scheme
 from storage_node.interface import NodeInterface
 
 DRIVE_SETS_MAX = 1 << 16
@@ -99,6 +101,8 @@ class RedundancyCounter:
         """The highest parity count of any blob."""
         self.class_schemes: set[tuple[int, int, str]] = set()
         """The k, m and drive class of the blobs that are bound to a class."""
+        self.is_complete = True
+        """Whether `add` has been given every blob so far, so that `class_schemes` lacks none."""
 
     def add(self, blob: LocatedBlob) -> None:
         self._m = max(self._m, blob.ref.m)
@@ -138,6 +142,7 @@ class RedundancyCounter:
         """Resume a count from saved `totals`, which lack the drives that each blob is on."""
         self.coarse = {left: BlobTotal(*total) for left, total in totals.items() if total[0]}
         self._m = max([0, *self.coarse])
+        self.is_complete = False
 
     def _drive_bitmasks_of(self, blob: LocatedBlob) -> DriveMasks:
         masks = []
@@ -176,13 +181,17 @@ class ToleranceCounts:
         self._clock = clock
         self.damaged = 0
         """The number of records that the last count could not decode. A shard scan repairs them."""
+        self.class_usage: ClassUsage | None = None
+        """What the last count found on drive classes."""
         self._newest: RedundancyCounter | None = None
         self._began_at = 0.0
         self._recount_at = 0.0
         self._cached_totals: tuple[frozenset[DriveId], dict[int, BlobTotal]] | None = None
 
-    def store_scan_result(self, counter: RedundancyCounter, began: float) -> None:
-        """Store the result of a complete scan that started at the monotonic time `began`."""
+    def store_scan_result(self, counter: RedundancyCounter, began: float, epoch: int) -> None:
+        """Store the result of a scan that started at the monotonic time `began`, in map `epoch`."""
+        schemes = frozenset(Scheme(k, m, drive_class=name) for k, m, name in counter.class_schemes)
+        self.class_usage = ClassUsage(epoch, schemes, counter.is_complete)
         now = self._clock.monotonic()
         self._newest, self._cached_totals = counter, None
         self._began_at = round(self._clock.now_ns() / 1e9 - (now - began), 3)
@@ -198,13 +207,14 @@ class ToleranceCounts:
         if not is_due or self._view().awaited:
             return
         began = turn = self._clock.monotonic()
-        counter = RedundancyCounter()
+        counter, epoch = RedundancyCounter(), self._view().placement.map.epoch
         damaged: set[bytes] = set()
         replaced = self._newest
         # An unreadable part table counts as one lost blob.
         size = blobs_per_lookup(len(self._nodes))
         async for page in scan_blob_pages(self._metastore, self._objects, blobs_min=size):
             damaged.update(kv.key for kv in page.damaged)
+            counter.is_complete &= not (page.damaged or page.unlisted)
             for blob in await locate_blobs(page.refs, self._nodes, self._view().placement):
                 counter.add(blob)
             await self._clock.sleep((self._clock.monotonic() - turn) * PAUSE_FACTOR)
@@ -212,7 +222,7 @@ class ToleranceCounts:
         self.damaged = len(damaged)
         # A count that a shard scan has stored since is newer than the start of this one.
         if not self._view().awaited and self._newest is replaced:
-            self.store_scan_result(counter, began)
+            self.store_scan_result(counter, began, epoch)
 
     def status(self, live: frozenset[DriveId]) -> RedundancyCount | None:
         """Return the latest count of blobs by redundancy, or None if there is none yet."""

@@ -107,8 +107,7 @@ class WidthRestoration:
             await write_if_unchanged(self._metastore, entry, DeleteRange(entry.key))
             return
         scheme = self._scheme_change.scheme_of(record)
-        fits_class = not scheme.drive_class or self._scheme_change.has_enough_drives_for(scheme)
-        if scheme.width > walk.live or not fits_class:
+        if not self._scheme_change.has_enough_drives_for(scheme, walk.live):
             walk.waiting += 1
             return
         walk.reencodable += 1

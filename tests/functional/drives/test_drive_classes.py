@@ -161,6 +161,32 @@ def test_named_classes_survive_transitions_a_drain_and_a_rebuild(mixed: MixedSto
     await_problem(store, "small_objects_not_on_ssd")
 
 
+def test_a_retired_class_takes_no_parts_and_is_covered_until_it_is_empty(mixed: MixedStore) -> None:
+    def is_drain_warned_about() -> bool:
+        plan = store.run_admin("drive", "drain", str(mixed.ssds[0]), "--dry-run")
+        assert plan.exit_code == 0, plan.output
+        return "2 ssd drives are in use" in plan.output
+
+    store, s3 = mixed.store, mixed.store.client()
+    s3.create_bucket(Bucket="bucket")
+    for name, drives in (("hdd", mixed.hdds), ("ssd", mixed.ssds)):
+        store.admin("drive", "set-class", name, *map(str, drives))
+    mixed.await_moves()
+    store.admin("bucket", "scheme", "bucket", "1+2", "--drive-class", "ssd")
+    s3.put_object(Bucket="bucket", Key="old", Body=BODY)
+    upload = {"Bucket": "bucket", "Key": "late"}
+    upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+    store.admin("bucket", "scheme", "bucket", "default")
+    assert is_drain_warned_about()
+    part = {"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=BODY)["ETag"]}
+    s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
+    s3.delete_object(Bucket="bucket", Key="old")
+    assert store.stop() == 0  # a start counts at once
+    store.start()
+    eventually(lambda: not is_drain_warned_about(), WAIT_SECONDS)
+    assert_contents(store, {"late": BODY})
+
+
 def test_imported_and_copied_objects_are_placed_by_size(mixed: MixedStore, tmp_path: Path) -> None:
     store = mixed.store
     put_objects(store, "old")

@@ -1,6 +1,5 @@
 """Placement by drive class, and the changes of the map that concern classes."""
 
-import dataclasses
 import random
 from collections import Counter
 from typing import Any
@@ -143,4 +142,4 @@ def test_margins_are_computed_for_each_class() -> None:
     cluster = with_bucket_scheme_added(class_map(MIXED), Scheme(2, 1, drive_class=SSD))
     offline = frozenset(ssds(cluster)[:1])
     assert [margins_of(cluster, offline, (), name).drives for name in ("", SSD, HDD)] == [0, 0, 2]
-    assert margins_of(dataclasses.replace(cluster, bucket_schemes=()), offline).drives == 1
+    assert margins_of(class_map(MIXED), offline).drives == 1

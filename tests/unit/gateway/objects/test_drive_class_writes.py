@@ -2,12 +2,15 @@
 
 import dataclasses
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from gateway.metadata import keys
-from gateway.objects.errors import DriveClassFull, DriveClassUnavailable
+from gateway.metadata.records import CurrentMapEpochRecord, encode
+from gateway.objects.errors import DriveClassFull, DriveClassUnavailable, PlacementChanged
 from placement.drive_classes import HDD, SSD, drive_class_of
+from placement.ids import Epoch
 from placement.schemes import Scheme
 from storage_node.interface import ShardOutcome
 from tests.support.doubles.class_maps import classify
@@ -18,7 +21,9 @@ ON_SSD = Scheme(2, 2, STRIPE, SSD)
 
 def four_ssds_and_six_hard_disks(directory: Path) -> Fixture:
     fixture = one_node(directory, drives=10)
-    cluster = dataclasses.replace(classify(fixture.map, "sssshhhhhh"), small_object_bytes=50_000)
+    cluster = dataclasses.replace(
+        classify(fixture.map, "sssshhhhhh"), small_object_bytes=50_000, bucket_schemes=(ON_SSD,)
+    )
     fixture.metastore.put(keys.map_epoch_key(cluster.epoch), cluster.encode())
     return fixture
 
@@ -60,3 +65,24 @@ async def test_a_class_that_has_been_retired_does_not_block_an_append(tmp_path: 
     async with running(fixture) as f:
         staged = await f.store.stage_bytes(bytes(40_000), scheme=ON_SSD)
         assert (drive_class_of(staged.ref.blob), staged.ref.k, staged.ref.m) == ("", 2, 2)
+
+
+@pytest.mark.parametrize("requested", [ON_SSD, None])
+async def test_no_write_commits_on_a_class_after_it_is_retired(
+    tmp_path: Path, requested: Scheme | None
+) -> None:
+    def change_map(**fields: Any) -> None:
+        new = dataclasses.replace(f.topology.map, epoch=Epoch(f.topology.map.epoch + 1), **fields)
+        f.metastore.put(keys.map_epoch_key(new.epoch), new.encode())
+        f.metastore.put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=new.epoch)))
+
+    async with running(four_ssds_and_six_hard_disks(tmp_path)) as f:
+        staged = await f.store.stage_bytes(bytes(40_000), scheme=requested)
+        await f.store.commit(staged, b"key", b"record")
+        assert drive_class_of(staged.ref.blob) == SSD
+        change_map()
+        await f.store.renew(staged)
+        change_map(bucket_schemes=(), small_object_bytes=0)
+        with pytest.raises(PlacementChanged):
+            await f.store.renew(staged)
+        assert drive_class_of((await f.store.restage(staged)).ref.blob) == ""

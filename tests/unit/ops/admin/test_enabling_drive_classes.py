@@ -69,7 +69,9 @@ async def test_a_process_of_an_earlier_release_blocks_drive_classes(
             await service.apply(DriveChange("set-class", ("0",), drive_class="ssd"), dry_run=True)
         assert (await maps.current())[0] == cluster
         builds[outdated], read_views.return_value = build_id(), views
+        collector.survey.reset_mock()
         await enable()
+        assert way != "naming a class" or collector.survey.await_count == 1
     changed, _ = await maps.current()
     assert changed is not None
     assert (changed.uses_drive_classes, changed.stored_format) == (True, 6)

@@ -37,7 +37,7 @@ def view(number, free_gb, host="h", **fields):
 
 
 def check(now, new, seen, stored_gb):
-    plan = plan_change(now, new, seen, stored_gb * GB)
+    plan = plan_change(now, new, seen, {"": stored_gb * GB})
     require_space_for_moves(now, plan, seen)
     return plan
 
@@ -79,7 +79,7 @@ def test_dead_drive_can_be_marked_out_or_replaced_without_free_space():
     dead = [*full, view(6, 0, condition="away")]
     assert any(
         warning.code == "not_enough_space"
-        for warning in plan_declaring_drives_lost(SEVEN, dead, ["6"], 600 * GB).warnings
+        for warning in plan_declaring_drives_lost(SEVEN, dead, ["6"], {"": 600 * GB}).warnings
     )
     small = view(7, 1, slot=None, state="new")
     replaced = replace(SEVEN, drive_id(6), record(7))

@@ -8,6 +8,7 @@ from ops.admin.drives.views import drive_view
 from ops.health.assess import assess_health
 from ops.health.result import Health
 from ops.health.text import health_headline
+from placement.class_changes import with_counted_schemes
 from placement.drive_classes import HDD, SSD
 from placement.map_changes import drain
 from placement.schemes import Scheme
@@ -59,8 +60,8 @@ def test_objects_on_a_class_that_is_no_longer_named_still_lower_the_tolerance() 
     inputs = cluster("uuu uuu uuu uuu")
     inputs = dataclasses.replace(inputs, map=classify(inputs.map, "sss hhh hhh hhh"))
     assert assess_health(inputs).tolerance.machines == 1
-    keeper = dataclasses.replace(inputs.keeper, class_schemes=(Scheme(1, 2, drive_class=SSD),))
-    health = assess_health(dataclasses.replace(inputs, keeper=keeper))
+    counted = with_counted_schemes(inputs.map, [Scheme(1, 2, drive_class=SSD)], is_complete=True)
+    health = assess_health(dataclasses.replace(inputs, map=counted))
     assert health.tolerance.machines == 0
     assert health.has("drive_class_concentrated")
 

@@ -44,9 +44,8 @@ def test_unrelated_files_on_the_drives_do_not_count_as_data_to_move() -> None:
     counted = {"repair": {"stored": {"by_tolerance": {"2": {"blobs": 9, "bytes": 40 * 10**6}}}}}
     stored = counted_stored_bytes(now.scheme, msgspec.convert(counted, JobStatuses))
     assert stored == 60 * 10**6
-    plan = plan_change(now, new, drives, stored)
+    plan = plan_change(now, new, drives, {"": stored})
     assert 9 * 10**6 < plan.moved_bytes < 11 * 10**6
     assert not plan.is_upper_bound
-    assert plan_change(
-        now, new, drives, counted_stored_bytes(now.scheme, JobStatuses())
-    ).is_upper_bound
+    assert counted_stored_bytes(now.scheme, JobStatuses()) is None
+    assert plan_change(now, new, drives, None).is_upper_bound

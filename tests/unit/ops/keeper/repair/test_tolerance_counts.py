@@ -186,7 +186,7 @@ def test_gauges_show_counts_and_map_but_nothing_before_the_first_count() -> None
     async def scenario() -> RedundancyCount | None:
         cluster = Cluster()
         cluster.clock.seconds = 100.0
-        cluster.repair.scan.redundancy.store_scan_result(counting, began=40.0)
+        cluster.repair.scan.redundancy.store_scan_result(counting, began=40.0, epoch=1)
         return cluster.repair.scan.redundancy.status(frozenset(DRIVES[1:]))
 
     stored = asyncio.run(scenario())
