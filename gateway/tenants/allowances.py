@@ -16,7 +16,6 @@ REPAYMENT_SECONDS_MAX: Final = 2.0
 MEASUREMENT_SECONDS_MIN: Final = 0.25
 _ANNOUNCE_ABOVE_FRACTION: Final = 0.1
 """A worker publishes a new demand at once when it has taken this part of its burst."""
-_NEARLY_ALL: Final = 0.99
 _PREPAID_FRACTION: Final = 0.02
 _PREPAY_ABOVE_FRACTION: Final = 0.75
 
@@ -45,31 +44,27 @@ class Allowance:
         self.limit = limit
         self.rate = rate
         self.demand = 0.0
-        self.outsider_demand = 0.0
-        """The demand of callers outside the account that owns a bucket. It is not in `demand`."""
-        self.outsider_requests = 0
+        self.used_rate = 0.0
+        """The tokens per second that were taken between the last two measurements."""
         self.rejected = 0
         """The number of requests that this limit rejected since the last measurement."""
         self.prepaid = 0
         """Tokens that were taken in advance. Anyone may subtract from them, which needs no clock."""
         self._announce = announce
-        self._tokens = self._capacity = rate * self.BURST_SECONDS
+        self._tokens = self._capacity = max(rate, 0.0) * self.BURST_SECONDS
         self._taken = self._taken_before = 0
         self._created_at = self._refilled_at = self._measured_at = now
 
-    def take(self, now: float, amount: int = 1, reserve: float = 0.0) -> bool:
-        """Take tokens, unless no more than the fraction `reserve` of the burst is left."""
+    def take(self, now: float, amount: int = 1) -> bool:
+        """Take tokens if the balance is positive."""
         tokens = min(self._tokens + (now - self._refilled_at) * self.rate, self._capacity)
         self._refilled_at = now
-        # With a burst of one request, the reserve must also keep outsiders from causing a debt.
-        floor = reserve and max(reserve * self._capacity, _NEARLY_ALL * min(self._capacity, 1))
-        if tokens <= floor:
+        if tokens <= 0:
             self._tokens = tokens
             return False
         self._tokens = tokens - amount
         self._taken += amount
-        is_announced = self.demand or (reserve and self.outsider_demand)
-        if amount and not is_announced and self._taken > _ANNOUNCE_ABOVE_FRACTION * self._capacity:
+        if amount and not self.demand and self._taken > _ANNOUNCE_ABOVE_FRACTION * self._capacity:
             seconds = max(now - self._measured_at, SLICE_SECONDS)
             self.demand = estimate_demand(self.limit, self._taken / seconds, 0.0)
             self._announce()
@@ -89,7 +84,7 @@ class Allowance:
     def set_rate(self, now: float, rate: float) -> None:
         """Change this worker's share of the limit."""
         self._settle(now)
-        self.rate, self._capacity = rate, rate * self.BURST_SECONDS
+        self.rate, self._capacity = rate, max(rate, 0.0) * self.BURST_SECONDS
         self._tokens = min(self._tokens, self._capacity)
         age = now - self._created_at
         if age < SETTLING_SECONDS:
@@ -107,12 +102,12 @@ class Allowance:
         self._settle(now)
         wanted = self._estimate_wanted_rate(seconds)
         debt = max(-self._tokens, 0.0)
-        of_outsiders = min(self.outsider_requests / seconds, wanted)
-        self.demand = estimate_demand(self.limit, wanted - of_outsiders, debt)
-        self.outsider_demand = estimate_demand(self.limit, of_outsiders, 0.0)
+        self.demand = estimate_demand(self.limit, wanted, debt)
+        # A short first interval must not inflate a rate that is then published for a whole second.
+        self.used_rate = max(self._taken, 0) / max(seconds, 1.0)
         self._add_usage(usage)
         self._taken_before += self._taken
-        self._measured_at, self._taken, self.rejected, self.outsider_requests = now, 0, 0, 0
+        self._measured_at, self._taken, self.rejected = now, 0, 0
         return bool(wanted or debt)
 
     def close(self) -> None:
@@ -130,6 +125,17 @@ class Allowance:
     def _add_usage(self, usage: Usage) -> None:
         usage.requests += self._taken + self.rejected
         usage.rejected_requests += self.rejected
+
+
+class OutsiderAllowance(Allowance):
+    """One worker's share of the requests that a bucket's owner leaves. Its rate can be negative."""
+
+    BURST_SECONDS: ClassVar[float] = 0.5
+
+    def _settle(self, now: float) -> None:
+        super()._settle(now)
+        # A negative rate stays in force for as long as the metadata is unreachable.
+        self._tokens = max(self._tokens, -REPAYMENT_SECONDS_MAX * self.limit)
 
 
 class _Slice(NamedTuple):

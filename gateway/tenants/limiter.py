@@ -1,23 +1,24 @@
 """Keeps a worker's allowances for the limits in use, and adjusts them to all workers' demand."""
 
 import heapq
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final, Generic, TypeVar
 
 from gateway.metadata.settings.rate_limits import RateLimitRecord, RateLimitTable
-from gateway.tenants.allowances import Allowance, ByteAllowance
-from gateway.tenants.shares import (
-    INITIAL_DEMAND_FRACTION,
-    compute_share,
-    compute_share_with_outsiders,
-)
+from gateway.tenants.allowances import Allowance, ByteAllowance, OutsiderAllowance
+from gateway.tenants.shares import INITIAL_DEMAND_FRACTION, compute_outsiders_share, compute_share
 from gateway.tenants.usage import Usage
 from placement.runtime.clock import Clock
 
 PUBLISHED_DEMANDS_MAX: Final = 2000
 """A worker publishes this many demands of each kind at most, those closest to their limits."""
-_OUTSIDERS: Final = "/outsiders"
-"""The suffix of the subject under which the demand of a bucket's outsiders is published."""
+OUTSIDERS: Final = "outsiders:"
+"""The prefix of a bucket's subject for the requests of anonymous callers and other accounts.
+
+These outsiders have an allowance of their own, so they cannot use up that of the bucket's owner.
+"""
+_USED: Final = "used:"
+"""The prefix of a bucket's subject under which the rate of its owner's requests is published."""
 
 A = TypeVar("A", bound=Allowance)
 
@@ -30,7 +31,7 @@ class SharedAllowances(Generic[A]):
         table: RateLimitTable,
         clock: Clock,
         limit_of: Callable[[RateLimitRecord], int],
-        create: Callable[[int, float], A],
+        create: Callable[[str, int, float], A],
     ) -> None:
         self.in_use: dict[str, A] = {}
         self._table = table
@@ -46,12 +47,13 @@ class SharedAllowances(Generic[A]):
         """Return the allowance for a subject, or None if it has no limit of this kind."""
         allowance = self.in_use.get(subject)
         if allowance is None and (limit := self.limit(subject)):
-            allowance = self.in_use[subject] = self._create(limit, self._share(subject, limit))
+            rate = self._share(subject, limit)
+            allowance = self.in_use[subject] = self._create(subject, limit, rate)
         return allowance
 
     def limit(self, subject: str) -> int:
         """Return a subject's limit of this kind, or 0 if it has none."""
-        record = self._table.limits.get(subject)
+        record = self._table.limits.get(subject.removeprefix(OUTSIDERS))
         return 0 if record is None else self._limit_of(record)
 
     def apply_limit_change(self, subject: str) -> None:
@@ -87,38 +89,38 @@ class SharedAllowances(Generic[A]):
         """Measure the demand and the usage of every allowance, and drop those that are idle."""
         now = self._clock.monotonic()
         for subject, allowance in tuple(self.in_use.items()):
-            if not allowance.measure(now, usage_by_subject.setdefault(subject, Usage())):
+            usage = usage_by_subject.setdefault(subject.removeprefix(OUTSIDERS), Usage())
+            if not allowance.measure(now, usage):
                 del self.in_use[subject]
 
     def collect_demands(self) -> dict[str, float]:
-        """Return the demands to publish, by subject."""
+        """Return the demands to publish, by subject, and the rates that bucket owners have used."""
         wanted = [
-            (demand / allowance.limit, name, demand)
+            (allowance.demand / allowance.limit, subject)
             for subject, allowance in self.in_use.items()
-            for name, demand in (
-                (subject, allowance.demand),
-                (subject + _OUTSIDERS, allowance.outsider_demand),
-            )
-            if demand
+            if allowance.demand
         ]
-        return {name: demand for _, name, demand in heapq.nlargest(PUBLISHED_DEMANDS_MAX, wanted)}
+        demands = {}
+        for _, subject in heapq.nlargest(PUBLISHED_DEMANDS_MAX, wanted):
+            allowance = self.in_use[subject]
+            demands[subject] = allowance.demand
+            if subject.startswith("bucket/") and not isinstance(allowance, ByteAllowance):
+                demands[_USED + subject] = allowance.used_rate
+        return demands
 
     def _share(self, subject: str, limit: int) -> float:
-        own, others = self._demands(subject)
-        own_outsiders, other_outsiders = of_outsiders = self._demands(subject + _OUTSIDERS)
-        if not own and not own_outsiders:
-            own = INITIAL_DEMAND_FRACTION * limit
-        if own_outsiders or other_outsiders:
-            return compute_share_with_outsiders(limit, (own, others), of_outsiders)
-        return compute_share(limit, own, others)
+        own = self._published.get(subject) or INITIAL_DEMAND_FRACTION * limit
+        others = self._by_subject.get(subject, {}).values()
+        if not subject.startswith(OUTSIDERS):
+            return compute_share(limit, own, others)
+        name = _USED + subject.removeprefix(OUTSIDERS)
+        used = self._published.get(name, 0.0) + sum(self._by_subject.get(name, {}).values())
+        return compute_outsiders_share(limit - used, own, others)
 
-    def _demands(self, subject: str) -> tuple[float, Collection[float]]:
-        """Return this worker's published demand, or 0, and those of the other workers."""
-        return self._published.get(subject, 0.0), self._by_subject.get(subject, {}).values()
-
-    def _update_shares(self, subjects: Iterable[str]) -> None:
+    def _update_shares(self, names: Iterable[str]) -> None:
         now = self._clock.monotonic()
-        for subject in {each.removesuffix(_OUTSIDERS) for each in subjects}:
+        for name in names:
+            subject = OUTSIDERS + name.removeprefix(_USED) if name.startswith(_USED) else name
             if (allowance := self.in_use.get(subject)) is not None:
                 allowance.set_rate(now, self._share(subject, allowance.limit))
 
@@ -138,11 +140,12 @@ class RateLimiter:
         start_measuring: Callable[[], None],
         announce: Callable[[], None],
     ) -> None:
-        def create_for_requests(limit: int, rate: float) -> Allowance:
+        def create_for_requests(subject: str, limit: int, rate: float) -> Allowance:
             start_measuring()
-            return Allowance(limit, rate, clock.monotonic(), announce)
+            kind = OutsiderAllowance if subject.startswith(OUTSIDERS) else Allowance
+            return kind(limit, rate, clock.monotonic(), announce)
 
-        def create_for_bytes(limit: int, rate: float) -> ByteAllowance:
+        def create_for_bytes(_subject: str, limit: int, rate: float) -> ByteAllowance:
             start_measuring()
             return ByteAllowance(limit, rate, clock, announce)
 
@@ -165,6 +168,7 @@ class RateLimiter:
 
     def apply_limit_change(self, subject: str) -> None:
         self.requests.apply_limit_change(subject)
+        self.requests.apply_limit_change(OUTSIDERS + subject)
         self.bytes.apply_limit_change(subject)
 
     def measure(self) -> None:

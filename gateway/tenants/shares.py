@@ -13,8 +13,6 @@ INITIAL_DEMAND_FRACTION: Final = 0.25
 """The part of a limit that a worker assumes as its demand until it has published one."""
 NEGLIGIBLE_DEMAND_FRACTION: Final = 0.002
 """A demand below this part of a limit is not worth publishing."""
-OUTSIDERS_FRACTION_MIN: Final = 0.05
-"""The part of a bucket's limit that outsiders get however much its owner asks for."""
 
 
 def compute_share(limit: float, own_demand: float, other_demands: Collection[float]) -> float:
@@ -35,18 +33,16 @@ def compute_share(limit: float, own_demand: float, other_demands: Collection[flo
     return min(own_demand, left / count)
 
 
-def compute_share_with_outsiders(
-    limit: float,
-    of_owner: tuple[float, Collection[float]],
-    of_outsiders: tuple[float, Collection[float]],
+def compute_outsiders_share(
+    unused: float, own_demand: float, other_demands: Collection[float]
 ) -> float:
-    """Return a worker's share of a bucket's limit. Outsiders divide what the owner's demand leaves.
+    """Return a worker's share of the rate that a bucket's owner leaves unused.
 
-    Each pair has this worker's demand and the demands of the other workers.
+    If the owner has exceeded the limit in a burst, the share is negative, so the outsiders repay it.
     """
-    for_owner = min(of_owner[0] + sum(of_owner[1]), (1 - OUTSIDERS_FRACTION_MIN) * limit)
-    parts = ((for_owner, of_owner), (limit - for_owner, of_outsiders))
-    return sum(compute_share(part, own, others) for part, (own, others) in parts if own)
+    if unused <= 0:
+        return unused / (len(other_demands) + 1)
+    return compute_share(unused, own_demand, other_demands)
 
 
 def estimate_demand(limit: float, wanted_per_second: float, debt: float) -> float:

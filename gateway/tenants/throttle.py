@@ -11,15 +11,10 @@ from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
 from gateway.s3.errors import ClientDisconnected
 from gateway.s3.message import Principal, ResponseStream, S3Response
-from gateway.tenants.limiter import RateLimiter
+from gateway.tenants.limiter import OUTSIDERS, RateLimiter
 from gateway.tenants.pacing import PacedStream, WholeBodyStream
 from gateway.tenants.usage import Tenant
 
-OWNER_RESERVE: Final = 0.5
-"""The part of a bucket's burst of requests that only the account that owns the bucket can use.
-
-Outsiders, which are anonymous callers and other accounts, therefore cannot lock the owner out.
-"""
 _SUBJECT_NOUNS: Final = {
     "account": "account",
     "user": "user or role",
@@ -102,7 +97,7 @@ class RequestThrottle:
             if allowance is not None and allowance.prepaid:
                 allowance.prepaid -= 1
             else:
-                self._take_request(subject, 0.0)
+                self._take_request(subject)
         if limiter.waiting_bodies:
             for subject in limits.byte_subjects:
                 self._require_room_for_body(subject)
@@ -114,16 +109,16 @@ class RequestThrottle:
         found = None if self._has_bucket else limiter.table.buckets.get(entry.bucket_id)
         if found is not None:
             subject, record = found
-            reserve = 0.0 if record.account_id == self._caller.account_id else OWNER_RESERVE
             if limiter.waiting_bodies:
                 self._require_room_for_body(subject)
-            if reserve and (allowance := limiter.requests.open(subject)) is not None:
-                allowance.outsider_requests += 1
-            allowance = limiter.requests.in_use.get(subject)
-            if allowance is not None and allowance.prepaid:
-                allowance.prepaid -= 1
-            elif record.requests_per_second:
-                self._take_request(subject, reserve)
+            if record.requests_per_second:
+                is_owner = record.account_id == self._caller.account_id
+                charged = subject if is_owner else OUTSIDERS + subject
+                allowance = limiter.requests.in_use.get(charged)
+                if allowance is not None and allowance.prepaid:
+                    allowance.prepaid -= 1
+                else:
+                    self._take_request(charged)
             if record.bytes_per_second:
                 self._byte_subjects += (subject,)
         self._has_bucket = True
@@ -215,11 +210,11 @@ class RequestThrottle:
         for allowance in filter(None, map(self._limiter.bytes.in_use.get, subjects)):
             allowance.give_back(size_bytes)
 
-    def _take_request(self, subject: str, reserve: float) -> None:
+    def _take_request(self, subject: str) -> None:
         allowance = self._limiter.requests.open(subject)
         if allowance is None:
             return
-        if not allowance.take(self._limiter.monotonic(), 1, reserve):
+        if not allowance.take(self._limiter.monotonic()):
             allowance.rejected += 1
             charged = takewhile(subject.__ne__, self._caller.request_subjects)
             raise self._reject(subject, "requests", charged)
@@ -236,7 +231,7 @@ class RequestThrottle:
         for allowance in filter(None, map(self._limiter.requests.in_use.get, charged)):
             allowance.give_back()
         self._byte_subjects = ()
-        kind = _SUBJECT_NOUNS[subject.partition("/")[0]]
+        kind = _SUBJECT_NOUNS[subject.removeprefix(OUTSIDERS).partition("/")[0]]
         return RateLimited(
             f"The {kind} has reached its limit of {unit} per second. Please reduce your request rate."
         )

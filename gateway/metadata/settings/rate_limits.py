@@ -31,6 +31,8 @@ class DemandRecord(Record, frozen=True, kw_only=True):
     The two dictionaries hold the rates that the worker would use, by subject. `flooding` lists the
     tenants that have many requests at once in this worker. `has_light_tenant` is set while a flood
     is known anywhere and this worker also serves another tenant.
+
+    A bucket has further entries in `requests_per_second`, which `gateway.tenants.limiter` defines.
     """
 
     requests_per_second: dict[str, float] = msgspec.field(default_factory=dict)

@@ -180,6 +180,59 @@ def test_outsiders_cannot_lock_the_owner_out_of_a_bucket(
     run_workers(3, scenario)
 
 
+@pytest.mark.parametrize("worker_count", [1, 3])
+@pytest.mark.parametrize(
+    ("limit", "burst", "pause_seconds"),
+    [(1, 1, 2.1), (2, 1, 1.1), (4, 1, 0.55), (4, 1, 2.5), (20, 15, 3.1), (20, 100, 0.5)],
+)
+def test_outsiders_get_only_the_requests_that_the_owner_leaves(
+    worker_count: int, limit: int, burst: int, pause_seconds: float
+) -> None:
+    targets, rounds = range(worker_count), int(60 / pause_seconds)
+    seconds = rounds * pause_seconds
+
+    async def send_as_owner(workers: Workers) -> int:
+        admitted = 0
+        for number in range(rounds * burst):
+            admitted += await workers.serve(number % worker_count, ALICE, use_bucket)
+            if (number + 1) % burst == 0:
+                await asyncio.sleep(pause_seconds)
+        return admitted
+
+    async def scenario(workers: Workers) -> None:
+        await workers.set_limit("bucket", BUCKET.bucket_id.hex(), requests_per_second=limit)
+        alone = await send_as_owner(workers)
+        await send(workers, targets, 40, 10, None, use_bucket)
+        owner, outsiders = await asyncio.gather(
+            send_as_owner(workers), send(workers, targets, 40, seconds, None, use_bucket)
+        )
+        assert owner >= 0.97 * alone
+        assert owner / seconds + outsiders == pytest.approx(limit, rel=0.1)
+
+    run_workers(worker_count, scenario)
+
+
+def test_outsiders_repay_what_they_took_during_a_burst_of_the_owner() -> None:
+    async def send_bursts(workers: Workers) -> float:
+        admitted = 0.0
+        for _ in range(5):
+            admitted += await send(workers, [0], 200, 1, ALICE, use_bucket)
+            await asyncio.sleep(1)
+        return admitted / 10
+
+    async def scenario(workers: Workers) -> None:
+        await workers.set_limit("bucket", BUCKET.bucket_id.hex(), requests_per_second=50)
+        for _ in range(2):
+            rates = await asyncio.gather(
+                send_bursts(workers), send(workers, [1], 200, 10, None, use_bucket)
+            )
+        assert sum(rates) == pytest.approx(50, rel=0.2)
+        (subject,) = workers.controls[1].take_usage().limits
+        assert subject == keys.rate_limit_subject("bucket", BUCKET.bucket_id.hex())
+
+    run_workers(2, scenario)
+
+
 def test_the_waiting_downloads_of_outsiders_leave_room_for_the_owner() -> None:
     async def download(throttle: RequestThrottle) -> None:
         throttle.admit_to_bucket(BUCKET)
