@@ -6,7 +6,8 @@ CompleteMultipartUpload.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from gateway.context import Context
@@ -46,17 +47,45 @@ def with_keepalive(
             if not head.done():
                 head.set_result(headers)
 
-        work = asyncio.ensure_future(handle(context, decode(request), announce))
-        await _wait_for_first_or_timeout(work, timeout_seconds=KEEPALIVE_SECONDS)
-        if not work.done():
-            await _wait_for_first_or_timeout(work, head)
-        if work.done():
-            return work.result()
-        # Retrieve the exception, since the result is never read if the client disconnects.
-        work.add_done_callback(lambda done: done.cancelled() or done.exception())
+        work = _Work(partial(handle, context, decode(request), announce))
+        await _wait_for_first_or_timeout(work.task, timeout_seconds=KEEPALIVE_SECONDS)
+        if not work.task.done():
+            await _wait_for_first_or_timeout(work.task, head)
+        if work.task.done():
+            return work.take_result()
         return S3Response(200, [*XML_HEADERS, *head.result()], KeepaliveStream(head.result(), work))
 
     return run
+
+
+class _Work:
+    """An operation that runs in a task of its own.
+
+    The task does not keep the operation's exception. The frames in its traceback refer to the task,
+    and that reference cycle would keep their buffers until the garbage collector runs.
+    """
+
+    def __init__(self, operation: Callable[[], Awaitable[S3Response]]) -> None:
+        self._errors: list[Exception] = []
+        self.task = asyncio.create_task(self._run(operation, self._errors))
+
+    def take_result(self) -> S3Response:
+        """Return the finished operation's response, or raise its exception. Call this only once."""
+        response = self.task.result()
+        if response is None:
+            raise self._errors.pop()
+        return response
+
+    @staticmethod
+    async def _run(
+        operation: Callable[[], Awaitable[S3Response]], errors: list[Exception]
+    ) -> S3Response | None:
+        try:
+            return await operation()
+        except Exception as error:
+            errors.append(error)
+            del errors  # this frame is in the traceback, too
+            return None
 
 
 class KeepaliveStream:
@@ -67,14 +96,14 @@ class KeepaliveStream:
 
     error_response: Callable[[Exception], S3Response]
 
-    def __init__(self, headers: Headers, work: "asyncio.Task[S3Response]") -> None:
+    def __init__(self, headers: Headers, work: _Work) -> None:
         self.size_bytes = UNSIZED
         self._headers = headers
         self._work = work
 
     async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
         """Yield the XML declaration, which must come first, then spaces, then the result."""
-        declaration, work = DECLARATION.encode(), self._work
+        declaration, work = DECLARATION.encode(), self._work.task
         try:
             yield [declaration]
             while not work.done():
@@ -90,7 +119,7 @@ class KeepaliveStream:
 
     def _final_response(self) -> S3Response:
         try:
-            response = self._work.result()
+            response = self._work.take_result()
             if not set(self._headers) <= set(response.headers):
                 # A concurrent write changed the version ID that the headers announced.
                 raise S3Error(ErrorCode.SERVICE_UNAVAILABLE)

@@ -8,8 +8,9 @@ import asyncio
 import gc
 import random
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from typing import Any
 
 import pytest
 
@@ -18,9 +19,16 @@ from gateway.authorization import RequestAuthorizer
 from gateway.http.message import HttpRequest
 from gateway.metrics import RequestCounts
 from gateway.objects.reader import BlobReader
+from gateway.operations import keepalive_responses
+from gateway.operations.keepalive_responses import (
+    EarlyHeadersCallback,
+    KeepaliveStream,
+    with_keepalive,
+)
 from gateway.operations.registry import OPERATIONS
 from gateway.s3.chunked import AwsChunkedDecoder
-from gateway.s3.message import S3Request
+from gateway.s3.errors import ClientDisconnected
+from gateway.s3.message import S3Request, S3Response
 from tests.support.doubles import object_store
 from tests.support.doubles.authorization import (
     UnreadableBody,
@@ -29,7 +37,7 @@ from tests.support.doubles.authorization import (
     set_bucket_policy,
 )
 from tests.support.doubles.chunked_bodies import DATA, FORMS, encode, payload_of
-from tests.support.doubles.gateway_app import context_of
+from tests.support.doubles.gateway_app import context_of, s3_request
 
 
 @dataclass
@@ -74,6 +82,41 @@ def test_chunked_body_is_freed(form: str, buffered: bool) -> None:
 
     with count_survivors(AwsChunkedDecoder) as survivors:
         asyncio.run(read())
+    assert survivors.count == 0
+
+
+class CopyBuffer:
+    """Stands for the buffers that a copy holds in its local variables."""
+
+
+@pytest.mark.parametrize("failure", [ClientDisconnected, OSError])
+@pytest.mark.parametrize("response", ["not started", "read", "never read"])
+async def test_failed_copy_is_freed(
+    failure: type[Exception], response: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(keepalive_responses, "KEEPALIVE_SECONDS", 0.001)
+    may_fail = asyncio.Event()
+
+    async def copy(_context: object, _params: object, announce: EarlyHeadersCallback) -> S3Response:
+        _buffer = CopyBuffer()
+        async with asyncio.timeout(None) as _limit:  # refers to the task, as in `LargeWriter`
+            if response != "not started":
+                announce([])
+                await may_fail.wait()
+            raise failure
+
+    async def serve(context: Any) -> None:
+        stream = (await with_keepalive(id, copy)(context, s3_request("PUT"))).body
+        assert isinstance(stream, KeepaliveStream)
+        stream.error_response = lambda _: S3Response(500, [], b"<Error/>")
+        may_fail.set()
+        if response == "read":
+            assert [group async for group in stream.chunks()][-1] == [b"<Error/>"]
+
+    with count_survivors(CopyBuffer) as survivors:
+        with suppress(failure):
+            await serve(None)
+        await asyncio.sleep(0.01)
     assert survivors.count == 0
 
 
