@@ -2,6 +2,7 @@
 
 import io
 import random
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,7 @@ import httpx
 import pytest
 from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
+from botocore.exceptions import ReadTimeoutError
 
 from tests.support.aws_session import SESSION
 from tests.support.load_balancers import balancer_of
@@ -86,3 +88,23 @@ def test_requests_of_every_size_pass_through(balanced: Any, s3: Any, bucket: str
     link = balanced.generate_presigned_url("get_object", {"Bucket": bucket, "Key": "parts"})
     part = httpx.get(link, headers={"Range": f"bytes={MIB}-"}, timeout=60, trust_env=False)
     assert (part.status_code, part.content) == (206, bodies["parts"][MIB:])
+
+
+def test_a_paced_write_whose_client_has_given_up_is_not_stored(
+    balanced: Any, store: StoreProcess, s3: Any, bucket: str
+) -> None:
+    impatient = SESSION.client(
+        "s3",
+        endpoint_url=balanced.meta.endpoint_url,
+        aws_access_key_id=store.credentials[0],
+        aws_secret_access_key=store.credentials[1],
+        region_name="us-east-1",
+        config=balanced.meta.config.merge(Config(read_timeout=0.5)),
+    )
+    store.admin("limit", "set", "bucket", bucket, "--bandwidth", "2kB")
+    time.sleep(0.2)  # the workers learn of the limit
+    with pytest.raises(ReadTimeoutError):
+        impatient.put_object(Bucket=bucket, Key="key", Body=bytes(10_000))
+    s3.put_object(Bucket=bucket, Key="key", Body=b"newer")
+    eventually(lambda: store.metrics()["ostraka_requests_inflight"] == 0, 30)
+    assert s3.get_object(Bucket=bucket, Key="key")["Body"].read() == b"newer"
