@@ -11,6 +11,7 @@ SECRET_LENGTH_MIN: Final = 8
 _SIZE_PATTERN: Final = re.compile(
     r"([0-9]{1,19})(?:\.([0-9]{1,9}))?\s*(?:([kmgtpe])(i?))?b?", re.IGNORECASE | re.ASCII
 )
+_BITS_PATTERN: Final = re.compile(r"[KMGTPE]i?b|(?i:bit|bps)")
 _DURATION_TERM: Final = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,9})?) ?([A-Za-z]+) ?")
 _MILLISECONDS_PER_UNIT: Final = {
     name: milliseconds
@@ -37,6 +38,21 @@ def parse_size(text: str) -> int:
     whole, fraction, letter, binary = match.groups("")
     power = "kmgtpe".index(letter.lower()) + 1 if letter else 0
     return int(int(whole + fraction) * (1024 if binary else 1000) ** power // 10 ** len(fraction))
+
+
+def has_bit_unit(text: str) -> bool:
+    """Return whether a bandwidth seems to be given in bits, as in 100Mb, 100mbit or 100Mbps."""
+    return _BITS_PATTERN.search(text) is not None
+
+
+def parse_bandwidth(text: str) -> int:
+    """Return the bytes per second in a size, which may end in /s. Units of bits are rejected."""
+    if has_bit_unit(text):
+        raise ValueError(
+            "a bandwidth is in bytes per second, not bits: divide bits by 8, and write a unit like"
+            " 12.5MB"
+        )
+    return parse_size(text.strip().removesuffix("/s"))
 
 
 def parse_duration(text: str, unit: str = "s") -> float:

@@ -210,12 +210,7 @@ def change_settings(
     }
     body = {name: value for name, value in values.items() if value is not None}
     if not body:
-        raise ConfigError(
-            "give --default-encryption, --bucket-metrics, --orphan-retention-hours,"
-            " --default-compression,"
-            " --small-objects-on-ssd,"
-            " --default-keep, --history-max-bytes, --history-max-changes or --recovery-speed"
-        )
+        raise ConfigError("give --default-encryption or another setting; --help lists them")
     _print_response(
         options, options.request(SettingsView, "PUT", _SETTINGS_PATH, body), _settings_lines
     )

@@ -9,10 +9,12 @@ from fastapi import Request, Response
 from ops.admin.rate_limits import (
     BYTES_PER_SECOND_MAX,
     BYTES_PER_SECOND_MIN,
+    REQUESTS_PER_SECOND_MAX,
     RateLimitPage,
     SubjectKind,
 )
 from ops.admin.tenant_usage import TenantUsageList
+from ops.config.quantities import has_bit_unit
 from ops.console.forms import Form, form_value, read_form, redirect
 from ops.console.handlers import Routes, render
 from ops.console.store import ConsoleError, StoreClient
@@ -93,8 +95,13 @@ def _limit_path(form: Form) -> str:
 
 def _parse_rates(form: Form) -> dict[str, int | None]:
     requests = form_value(form, "requests").strip()
-    if requests and not re.fullmatch("[1-9][0-9]{0,8}", requests):
-        raise ConsoleError(400, "", translate("limits.invalid_requests"))
+    if requests and not (
+        re.fullmatch("[1-9][0-9]{0,17}", requests) and int(requests) <= REQUESTS_PER_SECOND_MAX
+    ):
+        message = translate("limits.invalid_requests", most=str(REQUESTS_PER_SECOND_MAX))
+        raise ConsoleError(400, "", message)
+    if has_bit_unit(form_value(form, "bandwidth")):
+        raise ConsoleError(400, "", translate("limits.bandwidth_in_bits"))
     invalid_bandwidth = ConsoleError(400, "", translate("limits.invalid_bandwidth"))
     try:
         bandwidth = parse_size_limit(form_value(form, "bandwidth").strip().removesuffix("/s"))

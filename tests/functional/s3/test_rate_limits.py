@@ -289,6 +289,9 @@ def test_invalid_limits_are_rejected(store: StoreProcess, bucket: str) -> None:
             assert store.refused("limit", "set", kind, name, "--requests", "1"), (kind, name)
     for options in ((), ("--requests", "0"), ("--bandwidth", "5"), ("--bandwidth", "fast")):
         assert store.run_admin("limit", "set", "bucket", bucket, *options).exit_code == 2, options
+    for bits in ("100Mb", "1 Gib/s", "100mbit", "100Mbps"):
+        result = store.run_admin("limit", "set", "bucket", bucket, "--bandwidth", bits)
+        assert (result.exit_code, "by 8" in result.output) == (2, True), bits
     for body in ({}, {"requests_per_second": 1.5}, {"bytes_per_second": 2**70}, {"rate": 1}):
         with pytest.raises(AdminRequestError, match=r"_per_second|rate: "):
             call(
@@ -312,6 +315,9 @@ def test_operators_set_limits_and_see_who_is_limited(
         for wrong, message in (
             ({"name": "<b>"}, "&lt;b&gt; was not found"),
             ({"bandwidth": "x"}, "1 kB"),
+            ({"bandwidth": "100 Mb/s"}, "by 8"),
+            ({"requests": "1000000001"}, "between 1 and 1000000000"),
+            ({"requests": "9" * 5000}, "between 1 and 1000000000"),
         ):
             assert message in browser.post("/limits", data=form | wrong).text
         assert browser.post("/limits", data=form).status_code == 303

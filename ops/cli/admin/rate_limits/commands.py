@@ -18,7 +18,8 @@ from ops.cli.admin.options import AdminOptions, command
 from ops.cli.admin.output import print_json, print_outcome
 from ops.cli.admin.rate_limits.tables import describe_limit, print_limits, print_usage
 from ops.config.errors import ConfigError
-from ops.config.option_types import size_option
+from ops.config.quantities import parse_bandwidth
+from ops.errors import convert_errors
 
 _LIMITS_PATH: Final = "/api/v1/rate-limits"
 
@@ -50,18 +51,21 @@ def set_limit(
         ),
     ] = None,
     bandwidth: Annotated[
-        int | None,
-        size_option("Bytes per second of uploads and downloads together. Default: no limit."),
+        str | None,
+        typer.Option(
+            metavar="SIZE",
+            help="Bytes per second of uploads and downloads together. Default: no limit.",
+        ),
     ] = None,
 ) -> None:
     """Set a rate limit for the whole store. A rate that is not given is removed."""
     if requests is None and bandwidth is None:
         raise ConfigError("give --requests, --bandwidth or both; to remove a limit, use `clear`")
-    if bandwidth is not None and not BYTES_PER_SECOND_MIN <= bandwidth <= BYTES_PER_SECOND_MAX:
+    with convert_errors(ValueError, to=ConfigError, about="--bandwidth"):
+        rate = None if bandwidth is None else parse_bandwidth(bandwidth)
+    if rate is not None and not BYTES_PER_SECOND_MIN <= rate <= BYTES_PER_SECOND_MAX:
         raise ConfigError("--bandwidth must be between 1kB and 1PB")
-    _send(
-        options, "PUT", kind, name, {"requests_per_second": requests, "bytes_per_second": bandwidth}
-    )
+    _send(options, "PUT", kind, name, {"requests_per_second": requests, "bytes_per_second": rate})
 
 
 @command(limit_app, "show")
