@@ -15,7 +15,7 @@ from placement.metastore.interface import (
     Put,
     Txn,
     key_exists_condition,
-    key_unchanged_condition,
+    key_unchanged_since_read_condition,
 )
 
 
@@ -72,9 +72,7 @@ async def change_settings(
         (found,) = await metadata.metastore.get_many([keys.STORE_SETTINGS])
         current = StoreSettings() if found is None else decode(StoreSettings, found.value)
         new = change(current)
-        compare = key_unchanged_condition(
-            keys.STORE_SETTINGS, 0 if found is None else found.mod_revision
-        )
+        compare = key_unchanged_since_read_condition(keys.STORE_SETTINGS, found)
         if new == current or await _try_write(
             metadata, compare, Put(keys.STORE_SETTINGS, encode(new))
         ):
