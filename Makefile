@@ -14,6 +14,7 @@
 #   make bench [ARGS=...]                          benchmarks, as a table and as JSON
 #   make deb   [DIR=./dist]                        a Debian package for this Python and architecture
 #   make dist  [DIR=./dist]                        the wheels and sdists of a release
+#   make release [ARGS="soak endurance"]           every check of a release, in a fresh clone
 #   make tools [SET=ci]                            install the programs that the tests need (Debian)
 #   make lock                                      update the pinned versions in requirements/
 #
@@ -24,7 +25,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .ONESHELL:
 .DELETE_ON_ERROR:
-.PHONY: serve cluster test faults soak kube-test flaky check lint docs sim bench deb dist tools lock clean
+.PHONY: serve cluster test faults soak kube-test flaky check lint docs sim bench deb dist release tools lock clean
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -103,6 +104,10 @@ deb:
 
 dist: $(RUN_READY)
 	@ops/wheels/build.sh $(BIN)/python "$${DIR:-./dist}"
+
+# This takes hours. After an interruption or a failure, the same command continues.
+release:
+	@exec "$${PYTHON:-python3}" -m tests.release $${ARGS:-}
 
 # SET=ci leaves out what only `make soak` needs. tests/tools/recipes.py lists the programs.
 tools:
