@@ -25,6 +25,8 @@ from tests.support.aws_session import SESSION
 
 BUCKET = "steady-load"
 SIZES = (100, 100, 20_000, 20_000, 300_000, 1_200_000)
+Write = tuple[str, str]
+"""The key of an acknowledged write, and the MD5 of its body."""
 
 
 def _connect(credentials: Path, urls: Sequence[str]) -> list[Any]:
@@ -54,6 +56,7 @@ def _connect(credentials: Path, urls: Sequence[str]) -> list[Any]:
 def _run(
     clients: list[Any],
     should_stop: Callable[[], bool],
+    writes: list[Write],
     *,
     keys: int,
     pause_seconds: float,
@@ -99,6 +102,7 @@ def _run(
             body = random.randbytes(random.choice(sizes))
             if send("put_object", Key=key, Body=body) is not None:
                 digests[key] = hashlib.sha256(body).hexdigest()
+                writes.append((key, hashlib.md5(body).hexdigest()))
         time.sleep(pause_seconds)
     for key in digests:
         check(key)
@@ -114,15 +118,20 @@ def _run(
 @contextlib.contextmanager
 def under_load(
     credentials: Path, urls: Sequence[str], sizes: Sequence[int] = SIZES
-) -> Iterator[None]:
-    """Run a light load during the block, and assert that no request failed and no object was lost."""
+) -> Iterator[list[Write]]:
+    """Run a light load during the block, and assert that no request failed and no object was lost.
+
+    The load sends one request at a time, and appends each write to the list that this yields.
+    """
     stop = threading.Event()
+    writes: list[Write] = []
+    clients = _connect(credentials, urls)
     with ThreadPoolExecutor(1) as pool:
         load = pool.submit(
-            _run, _connect(credentials, urls), stop.is_set, keys=30, pause_seconds=0.2, sizes=sizes
+            _run, clients, stop.is_set, writes, keys=30, pause_seconds=0.2, sizes=sizes
         )
         try:
-            yield
+            yield writes
         finally:
             stop.set()
     summary = load.result()
@@ -133,4 +142,4 @@ def under_load(
 if __name__ == "__main__":
     gateways = _connect(Path(sys.argv[2]), sys.argv[3:])
     print("started", flush=True)
-    print(json.dumps(_run(gateways, Path(sys.argv[1]).exists, keys=400, pause_seconds=0.01)))
+    print(json.dumps(_run(gateways, Path(sys.argv[1]).exists, [], keys=400, pause_seconds=0.01)))

@@ -52,6 +52,8 @@ class Machine:
         self.constants: dict[str, float] = {}
         self.environment: dict[str, str] = {}
         """With PYTHONPATH, the machine runs the code in that directory, and ignores `constants`."""
+        self.launcher: tuple[str, ...] = ()
+        """A command prefix, such as `unshare`, for a machine that runs with PYTHONPATH."""
         self.drives: tuple[Path, ...] = () if store else (folder / "d1", folder / "d2")
         for drive in self.drives:
             drive.mkdir(parents=True)
@@ -82,7 +84,7 @@ class Machine:
         with self.log.open("w") as log:
             if runs_another_checkout(self.environment):
                 self.process = subprocess.Popen(
-                    [sys.executable, "-P", "-c", PROGRAM, *words],
+                    [*self.launcher, sys.executable, "-P", "-c", PROGRAM, *words],
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,

@@ -6,6 +6,9 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
+RELEASES = ("b2b7d5b", "5d71307a", "3b6c4af5")
+"""The commits of the earlier releases, oldest first."""
+LAST_RELEASE = RELEASES[-1]
 
 
 def extract_release(commit: str, directory: Path, *paths: str) -> Path:
