@@ -27,6 +27,7 @@ PROMISES_IN_PROSE = {
     ("upgrade.md", "Machines of `ostraka up`"),
     ("upgrade.md", "A manually configured cluster"),
     ("upgrade.md", "Finish a cluster's upgrade"),
+    ("upgrade.md", "Programs written for an earlier release keep working"),
     ("from-one-machine.md", "From one machine to a cluster"),
     ("from-one-machine.md", "Migrating into your own etcd"),
     ("drive-classes.md", "A drive class never lowers redundancy"),

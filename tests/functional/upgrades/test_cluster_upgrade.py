@@ -25,13 +25,13 @@ from tests.support.cluster_clients import (
 )
 from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import OSTRAKA, LocalCluster, Member
-from tests.support.releases import extract_release
+from tests.support.releases import LAST_RELEASE, RELEASES, extract_release
 from tests.support.store_process import PROGRAM
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(600)
 
-FIRST_RELEASE, SECOND_RELEASE, PREVIOUS_RELEASE = "b2b7d5b", "5d71307a", "3b6c4af5"
+FIRST_RELEASE, SECOND_RELEASE, PREVIOUS_RELEASE = RELEASES[0], RELEASES[1], LAST_RELEASE
 SETTLE_SECONDS = 120
 SETTLED = "/health/ready?settled=true"
 
@@ -39,7 +39,10 @@ SETTLED = "/health/ready?settled=true"
 class OldCluster(LocalCluster):
     """A cluster that an earlier release creates and runs, until its processes are upgraded."""
 
-    def __init__(self, directory: Path, commit: str, *, nodes: int, gateways: int) -> None:
+    def __init__(
+        self, directory: Path, commit: str, *, nodes: int, gateways: int, **options: Any
+    ) -> None:
+        """`options` are those of `LocalCluster`."""
         super().__init__(
             directory / "cluster",
             etcd_members=1,
@@ -49,6 +52,7 @@ class OldCluster(LocalCluster):
             scheme="4+2",
             etcd_options=("--unsafe-no-fsync",),
             node_options=("--wire-only",),  # otherwise old gateways open the drives directly
+            **options,
         )
         checkout = extract_release(commit, directory / "release")
         self._old_environment = {"PYTHONPATH": str(checkout), "PYTHONDONTWRITEBYTECODE": ""}

@@ -1,0 +1,60 @@
+"""Runs this directory's programs with the code of an earlier release, or of the working tree."""
+
+import json
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+
+from tests.compatibility.comparison import Interface
+from tests.support.compiled_sources import PACKAGES
+from tests.support.releases import ROOT, extract_release
+from tests.support.store_process import CLEAN_ENVIRONMENT
+
+
+@dataclass
+class Checkout:
+    """A directory with Ostraka's packages and chart. `commit` is empty for the working tree."""
+
+    root: Path = ROOT
+    commit: str = ""
+
+    @classmethod
+    def of_release(cls, commit: str, directory: Path) -> "Checkout":
+        return cls(extract_release(commit, directory / commit, *PACKAGES, "helm"), commit)
+
+    @classmethod
+    def with_renames(cls, directory: Path, renames: Iterable[tuple[str, ...]]) -> "Checkout":
+        """Copy the working tree. Each rename starts with a file, a text and its replacement."""
+        for name in (*PACKAGES, "helm"):
+            shutil.copytree(ROOT / name, directory / name)
+        for name, old, new, *_ in renames:
+            text = (directory / name).read_text()
+            assert old in text, f"{name} no longer contains {old}: choose another rename"
+            (directory / name).write_text(text.replace(old, new))
+        return cls(directory)
+
+    @property
+    def variables(self) -> dict[str, str]:
+        """The environment variables that make Python import this checkout."""
+        return {"PYTHONPATH": f"{self.root}:{ROOT}", "PYTHONDONTWRITEBYTECODE": ""}
+
+    def start(self, program: str) -> subprocess.Popen[str]:
+        return subprocess.Popen(
+            [sys.executable, "-P", "-m", f"tests.compatibility.{program}", self.root],
+            env=CLEAN_ENVIRONMENT | self.variables,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            start_new_session=True,
+        )
+
+    @cached_property
+    def declared(self) -> Interface:
+        with self.start("declared_interface") as process:
+            output, _ = process.communicate()
+        assert process.returncode == 0, f"cannot read the interface of {self.root}"
+        return dict(json.loads(output))
