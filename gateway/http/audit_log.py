@@ -155,15 +155,25 @@ class AuditLog:
         )
 
     def log_admin_request(
-        self, *, remote: str, access_key: str, operation: str, identity: str, status: int
+        self,
+        *,
+        remote: str,
+        requester: str,
+        access_key: str,
+        operation: str,
+        identity: str,
+        status: int,
     ) -> None:
-        """Log a request to the admin port."""
+        """Log a request to the admin port.
+
+        The caller supplies `requester`, because the request may have emptied the identity cache.
+        """
         self.lines.write_line(
             format_audit_line(
                 at_ns=self._clock.now_ns(),
                 source="admin",
                 remote=remote,
-                requester=self._requester_of(access_key) if status not in (401, 403) else "",
+                requester=requester if status not in (401, 403) else "",
                 access_key=access_key,
                 operation=operation,
                 identity=identity,

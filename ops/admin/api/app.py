@@ -103,6 +103,7 @@ def build_admin_app(
         if log is not None and request.method != "GET":
             log.log_admin_request(
                 remote=request.client.host if request.client else "",
+                requester=getattr(request.state, "requester", ""),
                 access_key=claimed_access_key(request.headers.get("authorization", "")),
                 operation=f"{request.method} {request.url.path}",
                 identity=getattr(request.state, "identity", ""),

@@ -24,7 +24,7 @@ FindIdentity = Callable[[str], Awaitable[Identity | None]]
 async def authenticate(request: Request, find_identity: FindIdentity, clock: Clock) -> str:
     """Verify root's signature without reading the body, and return the body's signed SHA-256.
 
-    Raises AdminError.
+    Record root's ARN in the request's state, for the audit log. Raises AdminError.
     """
     method, raw_query = request.method, request.scope["query_string"]
     raw_path = request.scope.get("raw_path") or request.url.path.encode()
@@ -56,6 +56,7 @@ async def authenticate(request: Request, find_identity: FindIdentity, clock: Clo
         raise AdminError(403, error.code.code, error.message, "invalid_signature") from error
     if not identity.principal.is_root:
         raise AdminError(403, "AccessDenied", "Only root may administer the store.", "not_root")
+    request.state.requester = identity.principal.arn
     return verified.content_sha256
 
 

@@ -55,6 +55,19 @@ def test_the_audit_log_names_the_client_of_a_proxy_header_before_tls(tmp_path):
     assert [line["remote"] for line in audited(log)] == ["203.0.113.9"]
 
 
+def test_the_audit_log_names_the_requester_of_a_change_to_identities(tmp_path):
+    """Such a change empties the cache of identities before its line is written."""
+    log = tmp_path / "audit.log"
+    options = ("--audit-log", str(log), "--drives", "1", "--workers", "1")
+    with served(tmp_path / "data", options) as store:
+        for name in ("a", "b", "c"):
+            store.admin("user", "create", name)
+            store.admin("account", "create", name)
+            store.admin("account", "delete", name)
+    requesters = [line.get("requester") for line in audited(log) if line["source"] == "admin"]
+    assert set(requesters) == {"arn:aws:iam::000000000000:root"}
+
+
 def test_a_cluster_keeper_has_tls_and_an_audit_log_that_sighup_reopens(tmp_path):
     certificate, key = certificate_for_loopback(tmp_path)
     log = tmp_path / "audit.log"
