@@ -21,6 +21,7 @@ from tests.support.webhook_server import WebhookServer
 MOMENTARY = (
     "*eta_seconds*",
     "*problems[]*",
+    "*findings[]*",
     "*.last_error_seconds lost number",
 )
 """What a store shows only while a job is running or something is wrong. The schema covers it."""
