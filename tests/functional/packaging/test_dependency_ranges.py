@@ -18,6 +18,7 @@ from tests.support.skips import require_program
 ROOT = Path(__file__).parents[3]
 TEST_TOOLS = (
     "pytest",
+    "pytest-asyncio",
     "pytest-timeout",
     "pytest-xdist",
     "hypothesis",
