@@ -15,7 +15,9 @@ home=$tree/opt/ostraka
 /usr/bin/python3 -m venv "$home"
 pip=("$home/bin/python" -m pip install --quiet --disable-pip-version-check --no-input --no-compile)
 "${pip[@]}" --require-hashes -r requirements/all.txt
-"${pip[@]}" --no-deps --no-build-isolation .
+# setuptools would package whatever an earlier build has left in ./build, such as deleted modules.
+printf '[build]\nbuild_base = %s\n' "$work/build" > "$work/setup.cfg"
+DIST_EXTRA_CONFIG=$work/setup.cfg "${pip[@]}" --no-deps --no-build-isolation .
 "$home/bin/python" -B -m ops.reference.man_page "$work/ostraka.1"
 install -D -m 0644 "$work/ostraka.1" "$tree/usr/share/man/man1/ostraka.1"
 gzip -9n "$tree/usr/share/man/man1/ostraka.1"
@@ -26,6 +28,8 @@ done
 # Launchers contain the absolute path of their interpreter, so replace the build path with the final one.
 grep -rlIF "$home" "$home" | xargs -r sed -i "s#$home#/opt/ostraka#g"
 find "$home" -name __pycache__ -prune -exec rm -rf {} +
+# The services' user cannot write bytecode, and bytecode that root wrote would outlast the package.
+/usr/bin/python3 -m compileall -q -j 0 --invalidation-mode checked-hash -s "$tree" -p / "$home/lib"
 mkdir -p "$tree/usr/bin"
 ln -s /opt/ostraka/bin/ostraka "$tree/usr/bin/ostraka"
 install -D -m 0644 -t "$tree/lib/systemd/system" ops/docs/systemd/ostraka*
