@@ -8,6 +8,7 @@ import shutil
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
+from typing import BinaryIO
 
 NETWORK = "10.77.0"
 _CLONE_NEWNET = 0x4000_0000
@@ -17,6 +18,12 @@ _NO_DEVICE = "02:00:00:00:00:00"
 def are_possible() -> bool:
     """Return whether namespaces can be created, which requires root and iproute2."""
     return os.geteuid() == 0 and shutil.which("ip") is not None
+
+
+def enter_network(namespace: BinaryIO) -> None:
+    """Move this thread to the network namespace that an open file stands for."""
+    if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), _CLONE_NEWNET):
+        raise OSError(ctypes.get_errno(), f"cannot enter the namespace {namespace.name}")
 
 
 def _ip(*words: str) -> None:
@@ -62,8 +69,7 @@ class Namespaces:
     def enter(self) -> None:
         """Move this thread, and the threads that it starts later, to the bridge's host."""
         with Path("/run/netns", self._hub).open("rb") as file:
-            if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), _CLONE_NEWNET):
-                raise OSError(ctypes.get_errno(), f"cannot enter the namespace {self._hub}")
+            enter_network(file)
 
     def cut(self, first: int, second: int) -> None:
         """Silently drop all packets between two machines, by sending them to no device."""

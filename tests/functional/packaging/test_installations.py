@@ -1,18 +1,25 @@
 """Each way to install Ostraka gives a store that serves objects and the console.
 
-The ways are each file of `make dist`, and a clone on conda-forge's newest Python. These tests need a
-package index.
+The ways are each file of `make dist`, a git URL, and a clone on conda-forge's newest Python. These
+tests need a package index.
 """
 
+import functools
+import json
 import os
+import shutil
 import subprocess
 import sys
-import urllib.request
 import zipfile
 from pathlib import Path
 
 import pytest
 
+from tests.functional.packaging.installed_store import (
+    WITHOUT_VARIABLES,
+    check_imports,
+    check_serving,
+)
 from tests.support.checkout import copy_checkout
 from tests.support.skips import require_tool
 from tests.support.store_process import StoreProcess
@@ -30,11 +37,15 @@ def test_store(ostraka_endpoint, ostraka_bucket):
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
 
 
-def install(python: Path | str, folder: Path, *sources: Path, has_compiler: bool = True) -> Path:
+def install(
+    python: Path | str, folder: Path, source: Path | str, has_compiler: bool = True
+) -> Path:
     """Install into a new virtual environment, as the README says, and return its `bin`."""
     subprocess.run([python, "-m", "venv", folder], check=True)
-    environment = os.environ if has_compiler else {**os.environ, "CC": str(folder / "no-compiler")}
-    command: list[str | Path] = [folder / "bin/pip", "install", "--quiet", *sources]
+    environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    if not has_compiler:
+        environment["CC"] = str(folder / "no-compiler")
+    command = [folder / "bin/pip", "install", "--quiet", source]
     subprocess.run(command, cwd=folder, env=environment, check=True)
     return folder / "bin"
 
@@ -42,27 +53,30 @@ def install(python: Path | str, folder: Path, *sources: Path, has_compiler: bool
 def check_store(programs: Path, *, is_native: bool) -> None:
     folder = programs.parent
     assert bool(list(folder.glob("lib/*/site-packages/gateway/s3/*.so"))) == is_native
+    launcher = (*WITHOUT_VARIABLES, f"--chdir={folder}")
+    check_imports(launcher, folder)
     options = ("--console-port", "0")
-    store = StoreProcess(folder / "store", options, started_in=folder, program=programs / "ostraka")
-    try:
-        s3 = store.start().client()
-        s3.create_bucket(Bucket="pots")
-        for body in (b"clay", os.urandom(9 << 20)):
-            s3.put_object(Bucket="pots", Key="key", Body=body)
-            assert s3.get_object(Bucket="pots", Key="key")["Body"].read() == body
-        with urllib.request.urlopen(store._announced(r"^console (\S+)"), timeout=60) as page:
-            assert b"Sign in" in page.read()
-        store.read(0)
-        assert "Warning" not in store.output
-        assert store.stop() == 0
-    finally:
-        store.kill()
+    check_serving(
+        StoreProcess(folder / "store", options, launcher=launcher, program=programs / "ostraka")
+    )
 
 
 def test_a_clone_serves_on_conda_forges_python_without_a_compiler(tmp_path):
     python = require_tool(CONDA_PYTHON) / "bin/python"
     clone = copy_checkout(tmp_path / "clone")
-    check_store(install(python, tmp_path / "env", clone, has_compiler=False), is_native=False)
+    programs = install(python, tmp_path / "env", clone, has_compiler=False)
+    shutil.rmtree(clone)
+    check_store(programs, is_native=False)
+
+
+def test_a_git_url_serves_with_the_ldap_extra(tmp_path):
+    """Install the last commit, which shows that no file that the product needs is untracked."""
+    commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=ROOT, text=True).strip()
+    programs = install(sys.executable, tmp_path, f"ostraka[ldap] @ git+{ROOT.as_uri()}@{commit}")
+    (origin,) = tmp_path.glob("lib/*/site-packages/ostraka-*.dist-info/direct_url.json")
+    assert json.loads(origin.read_text())["vcs_info"]["commit_id"] == commit
+    subprocess.run([programs / "python", "-I", "-c", "import gateway.ldap.connection"], check=True)
+    check_store(programs, is_native=True)
 
 
 @pytest.fixture(scope="module")
@@ -72,23 +86,32 @@ def dist(tmp_path_factory):
     return folder
 
 
+@pytest.fixture(scope="module")
+def install_once(tmp_path_factory):
+    """Return a function that installs a file, or returns the `bin` of its earlier installation."""
+    return functools.cache(
+        lambda file: install(sys.executable, tmp_path_factory.mktemp("env"), file)
+    )
+
+
 @pytest.mark.parametrize(
     ("pattern", "is_native"),
     [("*-cp311-abi3-manylinux_*.whl", True), ("*-py3-none-any.whl", False), ("*.tar.gz", True)],
 )
-def test_each_distribution_serves(dist, tmp_path, pattern, is_native):
+def test_each_distribution_serves(dist, install_once, pattern, is_native):
     (file,) = dist.glob(f"ostraka-{pattern}")
     if file.suffix == ".whl":
         with zipfile.ZipFile(file) as wheel:
             assert [name for name in wheel.namelist() if "pytest_" in name] == []
-    check_store(install(sys.executable, tmp_path, file), is_native=is_native)
+    check_store(install_once(file), is_native=is_native)
 
 
 @pytest.mark.parametrize("pattern", ["*-py3-none-any.whl", "*.tar.gz"])
-def test_each_distribution_of_the_plugin_provides_a_store(dist, tmp_path, pattern):
+def test_each_distribution_of_the_plugin_provides_a_store(dist, install_once, tmp_path, pattern):
     (file,) = dist.glob(f"pytest_ostraka-{pattern}")
     programs = install(sys.executable, tmp_path / "env", file)
     assert not list(tmp_path.glob("env/lib/*/site-packages/ops"))
     (tmp_path / "test_user.py").write_text(PLUGIN_TEST)
-    environment = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    (wheel,) = dist.glob("ostraka-*-py3-none-any.whl")
+    environment = {"PATH": f"{install_once(wheel)}:{os.defpath}"}
     subprocess.run([programs / "pytest", "-q"], cwd=tmp_path, env=environment, check=True)
