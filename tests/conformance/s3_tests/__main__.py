@@ -30,7 +30,7 @@ from tests.support.local_cluster import kill_group
 ROOT = Path(__file__).parents[3]
 KNOWN_FAILURES = ROOT / "tests/conformance/known_failures.txt"
 STORES = {"serve": run_serve, "cluster": run_cluster}
-PASSED_MIN = 780
+PASSED_MIN = 800
 """A little less than the number of cases that pass, so that a run which skips many fails."""
 
 

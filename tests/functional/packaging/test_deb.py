@@ -109,7 +109,7 @@ def test_the_installed_package_serves_and_its_removal_keeps_only_the_data(packag
         check_imports(service.launcher, HOME)
         subprocess.run([*service.launcher, HOME / "bin/python", "-c", IMPORT_CLIENTS], check=True)
         check_serving(service)
-        assert "/pots/small" in machine.run("cat", "/var/log/ostraka/access.log")
+        assert "PutObject pots small" in machine.run("cat", "/var/log/ostraka/access.log")
         assert machine.run("stat", "--format=%U", service.directory / "cluster.key") == "ostraka\n"
 
         machine.run("dpkg", "--install", package)  # runs the maintainer scripts of an upgrade
