@@ -58,6 +58,7 @@ def test_the_worst_outcome_in_the_reports_counts():
         <testcase name="fails"><failure message="assert 400 == 403"/></testcase>
         <testcase name="leaks"><error message="failed on teardown"/></testcase>
         <testcase name="leaks"/>
+        <testcase time="0.000"/>
     </testsuite></testsuites>"""
     second = """<testsuites><testsuite>
         <testcase name="crashes"><failure message="An error occurred (InternalError)"/></testcase>

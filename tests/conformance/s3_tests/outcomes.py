@@ -42,12 +42,13 @@ def _outcome_of(element: ElementTree.Element) -> Outcome:
 def parse_reports(reports: Iterable[str]) -> dict[str, Outcome]:
     """Return the outcome of each case in pytest's JUnit reports.
 
-    A case appears twice if its clean-up fails too. The worse outcome counts.
+    A case appears twice if its clean-up fails too. The worse outcome counts. An interrupted case
+    has no name.
     """
     outcomes: dict[str, Outcome] = {}
     for report in reports:
-        for case in ElementTree.fromstring(report).iter("testcase"):
-            name = case.get("name", "")
+        for case in ElementTree.fromstring(report).iterfind(".//testcase[@name]"):
+            name = case.attrib["name"]
             outcomes[name] = max([outcomes.get(name, Outcome.PASSED), *map(_outcome_of, case)])
     return outcomes
 

@@ -62,10 +62,11 @@ def find_checkout(environment: Mapping[str, str]) -> Checkout:
 def adapt_sts_cases(source: str, account_id: str, provider_url: str, audience: str) -> str:
     """Return the source of the STS cases with the changes that AWS would need too.
 
-    ARNs get an account ID, and providers get an audience. The provider is replaced by the given one,
+    ARNs get AWS's form, and providers get an audience. The provider is replaced by the given one,
     so that the store never contacts whatever else listens on the suite's fixed port.
     """
     address = provider_url.removeprefix("http://").rpartition("/")[0]
+    source = source.replace("iam:::assumed-role/", f"sts::{account_id}:assumed-role/")
     source = source.replace("arn:aws:iam:::", f"arn:aws:iam::{account_id}:")
     source = re.sub(r"localhost:\d+/auth/realms", address, source)
     if "localhost" in source:
