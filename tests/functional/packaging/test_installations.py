@@ -45,7 +45,7 @@ def install(
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
     if not has_compiler:
         environment["CC"] = str(folder / "no-compiler")
-    command = [folder / "bin/pip", "install", "--quiet", source]
+    command: list[str | Path] = [folder / "bin/pip", "install", "--quiet", source]
     subprocess.run(command, cwd=folder, env=environment, check=True)
     return folder / "bin"
 
