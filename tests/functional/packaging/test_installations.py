@@ -72,7 +72,8 @@ def test_a_clone_serves_on_conda_forges_python_without_a_compiler(tmp_path):
 def test_a_git_url_serves_with_the_ldap_extra(tmp_path):
     """Install the last commit, which shows that no file that the product needs is untracked."""
     commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=ROOT, text=True).strip()
-    programs = install(sys.executable, tmp_path, f"ostraka[ldap] @ git+{ROOT.as_uri()}@{commit}")
+    url = f"git+file://localhost{ROOT}@{commit}"  # Debian's pip rejects a URL without a host
+    programs = install(sys.executable, tmp_path, f"ostraka[ldap] @ {url}")
     (origin,) = tmp_path.glob("lib/*/site-packages/ostraka-*.dist-info/direct_url.json")
     assert json.loads(origin.read_text())["vcs_info"]["commit_id"] == commit
     subprocess.run([programs / "python", "-I", "-c", "import gateway.ldap.connection"], check=True)
