@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from gateway.authorization import (
     ANONYMOUS,
     INITIATOR_ACTIONS,
@@ -137,6 +139,7 @@ class Gateway:
                 return await self._minio_health(request)
         elif not isinstance(verified, VerifiedSignature):
             verified = await self._verify_with_uncached_identity(request, verified)
+        http.principal = request.principal
         tenants = self._tenants
         if tenants is not None and (turn := tenants.enter(http, request.principal)) is not None:
             await turn
@@ -294,6 +297,7 @@ class Gateway:
             verified = self._authenticate(request, http)
             if isinstance(verified, SignatureClaim):
                 verified = await self._verify_with_uncached_identity(request, verified)
+            http.principal = request.principal
             if (tenants := self._tenants) is not None:
                 if (turn := tenants.enter(http, request.principal)) is not None:
                     await turn
@@ -329,6 +333,7 @@ class Gateway:
         finally:
             if request.principal is not None:
                 http.access_key = request.principal.access_key
+                http.principal = msgspec.structs.replace(request.principal, authorizer=None)
                 http.key = request.key or ""
                 request.principal = None  # break the reference cycle through the authorizer
 

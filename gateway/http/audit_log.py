@@ -7,7 +7,6 @@ import asyncio
 import json
 import logging
 from collections import deque
-from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final, Protocol
 
@@ -114,12 +113,11 @@ def format_audit_line(
 
 
 class AuditLog:
-    """Writes audit events. `requester_of` maps an access key to its ARN, or "" if unknown."""
+    """Writes audit events."""
 
-    def __init__(self, lines: LineSink, clock: Clock, requester_of: Callable[[str], str]) -> None:
+    def __init__(self, lines: LineSink, clock: Clock) -> None:
         self.lines = lines
         self._clock = clock
-        self._requester_of = requester_of
 
     @property
     def lost_total(self) -> int:
@@ -133,16 +131,14 @@ class AuditLog:
             self._write(request, access)
 
     def _write(self, request: HttpRequest, access: ObjectAccessLogRecord | None = None) -> None:
-        is_authenticated = (
-            bool(request.access_key) and request.error_code not in _UNAUTHENTICATED_CODES
-        )
+        principal = None if request.error_code in _UNAUTHENTICATED_CODES else request.principal
         self.lines.write_line(
             format_audit_line(
                 at_ns=self._clock.now_ns(),
                 source="s3",
                 request_id=request.request_id,
                 remote=request.remote,
-                requester=self._requester_of(request.access_key) if is_authenticated else "",
+                requester=principal.arn if principal and request.access_key else "",
                 access_key=request.access_key,
                 operation=request.operation,
                 bucket=request.bucket,
@@ -164,10 +160,7 @@ class AuditLog:
         identity: str,
         status: int,
     ) -> None:
-        """Log a request to the admin port.
-
-        The caller supplies `requester`, because the request may have emptied the identity cache.
-        """
+        """Log a request to the admin port."""
         self.lines.write_line(
             format_audit_line(
                 at_ns=self._clock.now_ns(),

@@ -6,7 +6,7 @@ from typing import Any, Protocol
 import msgspec
 
 from gateway.http.admission import AdmissionControl
-from gateway.s3.message import ObjectAccessLogRecord, S3Response
+from gateway.s3.message import ObjectAccessLogRecord, Principal, S3Response
 
 
 class BodyTooLargeError(Exception):
@@ -81,6 +81,8 @@ class HttpRequest(msgspec.Struct, eq=False):
     bucket: str = ""
     key: str = ""
     access_key: str = ""
+    principal: Principal | None = None
+    """The caller, once its signature is verified."""
     identity: str = ""
     """The identities that an IAM action referred to."""
     error_code: str = ""

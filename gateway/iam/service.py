@@ -139,6 +139,7 @@ async def read_signed_body(
     body = await _read_body(request, http)
     signed = msgspec.structs.replace(claim, signed_payload=hashlib.sha256(body).hexdigest())
     signed.verify(secret, context.clock.machine_ns() / _NANOSECONDS_PER_SECOND)
+    http.principal = principal
     return principal, secret, body
 
 

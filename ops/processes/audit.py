@@ -17,12 +17,11 @@ def open_audit_log(settings: ProcessSettings, clients: Clients) -> AuditLog | No
     if not destination:
         return None
 
-    requester_of = clients.metadata.accounts.cached_arn
     if is_webhook(destination):
         webhook = Webhook(destination, settings.audit_authorization)
-        return AuditLog(WebhookSink(webhook, clients.clock), clients.clock, requester_of)
+        return AuditLog(WebhookSink(webhook, clients.clock), clients.clock)
     path = None if destination == "-" else Path(destination)
-    return AuditLog(AccessLog(path, clock=clients.clock), clients.clock, requester_of)
+    return AuditLog(AccessLog(path, clock=clients.clock), clients.clock)
 
 
 def reopen_on_sighup(*logs: AccessLog | AuditLog | None) -> None:

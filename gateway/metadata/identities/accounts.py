@@ -107,8 +107,6 @@ class Accounts:
         self.sessions = SessionTokens(credentials)
         self._cached: dict[str, _CachedIdentity] = {}
         self._generation = 0
-        self._session_arns: dict[str, str] = {}
-        """The ARNs of recently used sessions by access key, for the audit log."""
 
     def clear(self) -> None:
         """Empty the identity cache after identities changed or changes may have been missed."""
@@ -126,13 +124,6 @@ class Accounts:
         if cached.expires_ms and self._is_expired(cached.expires_ms):
             return None
         return cached.identity
-
-    def cached_arn(self, access_key: str) -> str:
-        """Return the ARN of a long-term or temporary access key that was just used, or ""."""
-        identity = self.cached_identity(access_key)
-        return (
-            self._session_arns.get(access_key, "") if identity is None else identity.principal.arn
-        )
 
     def _is_expired(self, expires_ms: int) -> bool:
         return 0 < expires_ms <= self._credentials.now_ms()
@@ -195,10 +186,6 @@ class Accounts:
             if principal is None:
                 return None
             identity = Identity(principal, session.secret)
-            self._session_arns.pop(access_key, None)
-            if len(self._session_arns) >= IDENTITIES_CACHED_MAX:
-                del self._session_arns[next(iter(self._session_arns))]
-            self._session_arns[access_key] = principal.arn
             self._cache_identity(name, generation, _CachedIdentity(identity, read_at))
         principal = identity.principal
         assert principal.session is not None

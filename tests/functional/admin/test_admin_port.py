@@ -13,6 +13,7 @@ from typer.testing import CliRunner
 from ops.cli.admin.main import admin
 from tests.functional.conftest import PROXY
 from tests.support.doubles.certificates import certificate_for_loopback
+from tests.support.iam_clients import client_of, policy
 from tests.support.local_cluster import LocalCluster
 from tests.support.machines import PORT, killed_at_the_end, new_machines
 from tests.support.store_process import served
@@ -64,7 +65,10 @@ def test_the_audit_log_names_the_requester_of_a_change_to_identities(tmp_path):
             store.admin("user", "create", name)
             store.admin("account", "create", name)
             store.admin("account", "delete", name)
-    requesters = [line.get("requester") for line in audited(log) if line["source"] == "admin"]
+            iam = client_of(store, "iam", *store.credentials)
+            iam.create_access_key(UserName=name)
+            iam.put_user_policy(UserName=name, PolicyName="p", PolicyDocument=policy("Allow", "*"))
+    requesters = [line.get("requester") for line in audited(log) if "access_key" in line]
     assert set(requesters) == {"arn:aws:iam::000000000000:root"}
 
 

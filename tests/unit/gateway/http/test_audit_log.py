@@ -8,7 +8,7 @@ from typing import Any
 from gateway.http import audit_log
 from gateway.http.audit_log import AuditLog, WebhookSink
 from gateway.http_client.webhook import DeliveryFailed, Webhook
-from gateway.s3.message import ObjectAccessLogRecord
+from gateway.s3.message import ObjectAccessLogRecord, Principal
 from ops.admin.api.audited_names import claimed_access_key, format_audited_entities
 from placement.runtime.clock import SystemClock
 from tests.support.doubles.http_doubles import finished_request
@@ -31,8 +31,8 @@ class MemorySink:
 
 def audit_entries(**fields: Any) -> list[dict[str, Any]]:
     sink = MemorySink()
-    arns = {"KEY1": "arn:aws:iam::1:user/ada"}
-    AuditLog(sink, SystemClock(), lambda key: arns.get(key, "")).write(finished_request(**fields))
+    ada = Principal("1", "", "", "", "KEY1", user="ada") if "access_key" in fields else None
+    AuditLog(sink, SystemClock()).write(finished_request(principal=ada, **fields))
     assert all(line.isascii() and line.count("\n") == 1 for line in sink.lines)
     return [json.loads(line) for line in sink.lines]
 
