@@ -2,8 +2,9 @@
 
 Each outcome is appended to a record in pytest's cache. The next run leaves out the test files that
 passed completely, but only if the source and the selection of tests are still the same. Files are
-the unit, because the tests of one file may share a store. A run that passes deletes its record, so
-that the next run starts from the beginning. Failures are printed at once, not only at the end.
+the unit, because the tests of one file may share a store, but a test with the marker `resumed_alone`
+is a unit of its own. A run that passes deletes its record, so that the next run starts from the
+beginning. Failures are printed at once, not only at the end.
 """
 
 import hashlib
@@ -14,7 +15,7 @@ from typing import Any
 
 import pytest
 
-SELECTING_VARIABLES = ("ALL_CASES", "CASES_SEED")
+SELECTING_VARIABLES = ("ALL_CASES", "CASES_SEED", "CONTEXT")
 _PASSED = "passed_earlier"
 
 
@@ -51,13 +52,18 @@ def _record_name(config: pytest.Config) -> str:
         return ""
     for name in filter(None, untracked):
         digest.update(name + (root / os.fsdecode(name)).read_bytes())
-    selection = [*config.args, config.option.keyword, *map(os.environ.get, SELECTING_VARIABLES)]
+    filters = (config.option.keyword, config.option.markexpr)
+    selection = [*config.args, *filters, *map(os.environ.get, SELECTING_VARIABLES)]
     digest.update(repr(selection).encode())
     return digest.hexdigest()[:32]
 
 
+def _unit(item: pytest.Item) -> str:
+    return item.nodeid if item.get_closest_marker("resumed_alone") else str(item.path)
+
+
 class _Selection:
-    """Deselects the files whose tests have all passed."""
+    """Deselects the units whose tests have all passed."""
 
     def __init__(self, passed: set[str]) -> None:
         self._passed = passed
@@ -66,10 +72,10 @@ class _Selection:
     def pytest_collection_modifyitems(
         self, config: pytest.Config, items: list[pytest.Item]
     ) -> None:
-        unfinished = {item.path for item in items if item.nodeid not in self._passed}
+        unfinished = {_unit(item) for item in items if item.nodeid not in self._passed}
         if unfinished:  # otherwise a passing run was interrupted after its last test
-            config.hook.pytest_deselected(items=[i for i in items if i.path not in unfinished])
-            items[:] = [item for item in items if item.path in unfinished]
+            config.hook.pytest_deselected(items=[i for i in items if _unit(i) not in unfinished])
+            items[:] = [item for item in items if _unit(item) in unfinished]
 
 
 class _Progress:
