@@ -65,9 +65,10 @@ soak: $(TEST_READY)
 	@$(BIN)/python -m pytest -m soak $(IN_PARALLEL) --resume -v --durations 10 $(TESTS) $(PYTEST_ARGS)
 
 # With LAYOUT, SCENARIO or ARGS, this runs only scenarios, and not the other tests with the marker.
+# Otherwise it continues after an interruption or a failure, like `make soak`.
 kube-test: $(TEST_READY)
 	@if [ -z "$${LAYOUT:-}$${SCENARIO:-}$${ARGS:-}" ]; then
-	    exec $(BIN)/python -m pytest -m kube -v -s $(TESTS) $(PYTEST_ARGS)
+	    exec $(BIN)/python -m pytest -m kube --resume -v -s $(TESTS) $(PYTEST_ARGS)
 	fi
 	exec $(BIN)/python -m tests.kube test --context "$${CONTEXT:-}" \
 	    $${LAYOUT:+--layout $$LAYOUT} $${SCENARIO:+--scenario $$SCENARIO} $${ARGS:-}

@@ -96,8 +96,7 @@ def run_scenarios(options: argparse.Namespace) -> bool:
         layout: [
             scenario
             for scenario in SCENARIOS
-            if scenario.name in options.scenario
-            and scenario.mode in ("both", "cluster" if layout.nodes else "single")
+            if scenario.name in options.scenario and layout.name in scenario.layouts
         ]
         for layout in (LAYOUTS[name] for name in options.layout)
     }

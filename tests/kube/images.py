@@ -2,7 +2,7 @@
 
 An Ostraka image is tagged with a hash of its sources, so an unchanged tree is not built again. With
 buildah nothing is pulled from a registry: the base image comes from debootstrap, and the images of
-etcd and Prometheus from programs on this machine.
+etcd and Prometheus from programs on this machine. The image of PostgreSQL has Debian's package.
 """
 
 import hashlib
@@ -30,7 +30,6 @@ from tests.support.programs import etcd_version
 from tests.tools.cache import InstallFailed
 from tests.tools.recipes import PROMETHEUS
 
-PREVIOUS_RELEASE = "5d71307a"
 ARCHIVES = CACHE / "images"
 BUILD = CACHE / "build"
 BUILD_SECONDS_MAX = 3600
@@ -43,6 +42,21 @@ PAUSE_SOURCE = """
 #include <signal.h>
 #include <unistd.h>
 int main(void) { signal(SIGTERM, _exit); signal(SIGCHLD, SIG_IGN); for (;;) pause(); }
+"""
+POSTGRES_VERSION = 17
+POSTGRES_USER_ID = 10002
+POSTGRES_DOCKERFILE = f"""
+ARG BASE=debian:{DEBIAN_SUITE}-slim
+FROM ${{BASE}}
+RUN mkdir -p /etc/postgresql-common \\
+    && echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.conf \\
+    && apt-get update -qq \\
+    && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends \\
+        postgresql-{POSTGRES_VERSION} \\
+    && rm -rf /var/lib/apt/lists/* /var/cache/apt/* \\
+    && useradd --uid {POSTGRES_USER_ID} database
+ENV PATH=/usr/lib/postgresql/{POSTGRES_VERSION}/bin:/usr/bin
+USER {POSTGRES_USER_ID}
 """
 
 
@@ -67,18 +81,18 @@ BASE = Image("localhost/python", DEBIAN_SUITE)
 PAUSE = Image("localhost/pause", "1")
 
 
-def previous_source() -> Path:
-    """Return a directory with the sources and the chart of the previous release."""
-    directory = CACHE / f"source-{PREVIOUS_RELEASE}"
+def release_source(commit: str) -> Path:
+    """Return a directory with the sources and the chart of an earlier release."""
+    directory = CACHE / f"source-{commit}"
     with cache_lock("source"):
         if not directory.exists():
             with tempfile.TemporaryDirectory(dir=CACHE) as temporary:
                 archive, tree = Path(temporary, "source.tar"), Path(temporary, "tree")
                 try:
-                    run("git", "-C", REPOSITORY, "archive", "-o", archive, PREVIOUS_RELEASE)
+                    run("git", "-C", REPOSITORY, "archive", "-o", archive, commit)
                 except CommandFailed as error:
                     raise Unavailable(
-                        f"Commit {PREVIOUS_RELEASE} is not in this clone. Fetch the whole history."
+                        f"Commit {commit} is not in this clone. Fetch the whole history."
                     ) from error
                 tree.mkdir()
                 run("tar", "-xf", archive, "-C", tree)
@@ -98,7 +112,7 @@ def build_context_files(source: Path) -> list[Path]:
 
 
 class Builder:
-    """Builds Ostraka's images with Docker. The cluster pulls the other images itself."""
+    """Builds the images of Ostraka and PostgreSQL with Docker. The cluster pulls the others."""
 
     base = "default"
 
@@ -125,6 +139,15 @@ class Builder:
 
     def prometheus(self) -> Image:
         return Image("quay.io/prometheus/prometheus", "v2.42.0")
+
+    def postgres(self) -> Image:
+        digest = hashlib.sha256(f"{self.base}{POSTGRES_DOCKERFILE}".encode()).hexdigest()
+        image = Image("localhost/postgres", f"{POSTGRES_VERSION}-{digest[:12]}")
+        if not image.archive.exists():
+            with self._build_context(image) as context:
+                (context / "Dockerfile").write_text(POSTGRES_DOCKERFILE)
+                self._build(image, context)
+        return image
 
     def package(self, image: Image, *programs: Path) -> Image:
         """Build an image that has only the programs and their libraries, and runs the first."""
@@ -183,6 +206,10 @@ class OfflineBuilder(Builder):
         except InstallFailed as error:
             raise Unavailable(str(error)) from error
         return self.package(Image("localhost/prometheus", "debian"), program)
+
+    def postgres(self) -> Image:
+        self._build_base()
+        return super().postgres()
 
     def pause(self) -> Image:
         """Build the program that holds the namespaces of each pod."""

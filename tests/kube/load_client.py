@@ -19,6 +19,7 @@ from typing import Any
 
 import botocore.session
 from botocore.config import Config
+from botocore.exceptions import ClientError
 
 BUCKET = "load"
 SIZES = (900, 70_000, 200_000) * 5 + (3_500_000,)
@@ -34,12 +35,16 @@ def content(number: int) -> bytes:
 
 
 def new_client() -> Any:
+    return connect(os.environ["S3_ENDPOINT"], os.environ["ACCESS_KEY"], os.environ["SECRET_KEY"])
+
+
+def connect(endpoint: str, access_key: str, secret_key: str) -> Any:
     return botocore.session.Session().create_client(
         "s3",
-        endpoint_url=os.environ["S3_ENDPOINT"],
+        endpoint_url=endpoint,
         region_name="us-east-1",
-        aws_access_key_id=os.environ["ACCESS_KEY"],
-        aws_secret_access_key=os.environ["SECRET_KEY"],
+        aws_access_key_id=access_key,
+        aws_secret_access_key=secret_key,
         config=Config(
             s3={"addressing_style": "path"},
             retries={"total_max_attempts": 1},
@@ -49,15 +54,37 @@ def new_client() -> Any:
     )
 
 
+def list_keys(client: Any, bucket: str) -> list[str]:
+    pages = client.get_paginator("list_objects_v2").paginate(Bucket=bucket)
+    return [item["Key"] for page in pages for item in page.get("Contents", [])]
+
+
+def round_trip(client: Any) -> bool:
+    """Write the largest object into a new bucket, and return whether it reads back the same."""
+    body = content(len(SIZES) - 1)
+    client.create_bucket(Bucket=BUCKET)
+    client.put_object(Bucket=BUCKET, Key="object", Body=body)
+    return bool(client.get_object(Bucket=BUCKET, Key="object")["Body"].read() == body)
+
+
+def is_unavailable(error: Exception) -> bool:
+    return (
+        isinstance(error, ClientError)
+        and error.response["ResponseMetadata"]["HTTPStatusCode"] == 503
+    )
+
+
 class Load:
     def __init__(self) -> None:
         self.acknowledged: list[int] = []
         self.is_running = False
+        self.is_outage_expected = False
         self._numbers = itertools.count()
         self._state = threading.Condition()
         self._in_flight = 0
         self._seconds: list[float] = []
         self._failures: list[str] = []
+        self._rejected = 0
         self._unread: list[int] = []
 
     def put(self, client: Any, number: int) -> None:
@@ -94,7 +121,7 @@ class Load:
                 time.sleep(PAUSE_SECONDS)
 
     def _send(self, client: Any, operation: Callable[[Any, int], None], number: int) -> None:
-        began, failure = time.time(), ""
+        began, failure, is_expected = time.time(), "", False
         try:
             operation(client, number)
         except Exception as error:
@@ -104,9 +131,12 @@ class Load:
                 f"{error.__context__ or ''}"
             ).strip()
             print(failure)
+            is_expected = self.is_outage_expected and is_unavailable(error)
         with self._state:
             self._seconds.append(time.time() - began)
-            if failure:
+            if is_expected:
+                self._rejected += 1
+            elif failure:
                 self._failures.append(failure)
             self._in_flight -= 1
 
@@ -120,12 +150,13 @@ class Load:
                 "requests": len(self._seconds),
                 "slowest_seconds": max(self._seconds, default=0),
                 "failures": list(self._failures),
+                "rejected": self._rejected,
                 "objects": len(self.acknowledged),
                 "unread": len(self._unread),
                 "in_flight": self._in_flight,
             }
             if reset:
-                self._seconds, self._failures = [], []
+                self._seconds, self._failures, self._rejected = [], [], 0
             return report
 
 
@@ -136,6 +167,7 @@ def main() -> None:
         def do_POST(self) -> None:
             command = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
             load.is_running = command.get("is_running", load.is_running)
+            load.is_outage_expected = command.get("is_outage_expected", load.is_outage_expected)
             if command.get("read_back"):
                 load.read_back()
             if "targets" in command:

@@ -3,6 +3,8 @@
 import json
 import time
 import urllib.parse
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +15,8 @@ from tests.support.waiting import eventually
 
 POD = "observer"
 SCRAPE_SECONDS = 5
+RECONNECT_SECONDS = 15
+"""A request waits ten seconds for the records, which return five seconds after the database."""
 PROMETHEUS_CONFIG = {
     "global": {
         "scrape_interval": f"{SCRAPE_SECONDS}s",
@@ -129,12 +133,32 @@ class Observer:
     def resume(self) -> None:
         self.control(is_running=True)
 
+    @contextmanager
+    def expect_outage(self) -> Iterator[None]:
+        """Accept the status 503, but no other failure, in the block and shortly afterwards."""
+        self.control(is_outage_expected=True)
+        try:
+            yield
+            time.sleep(RECONNECT_SECONDS)
+        finally:
+            self.control(is_outage_expected=False)
+
     def read_back(self) -> None:
         """Read every acknowledged object. Missing or wrong content counts as a failed request."""
         self.pause()
         assert self.control(read_back=True)["objects"], "no PUT was acknowledged"
         eventually(lambda: not self.control()["unread"], 600, "reading back takes too long")
         self.pause()
+
+    def evaluate(self, expression: str) -> Any:
+        """Evaluate an expression in the pod, with the load client's names and a client `s3`."""
+        program = (
+            "from load_client import *\n"
+            "s3 = new_client()\n"
+            f"print(json.dumps(({expression}), default=str))"
+        )
+        command = ("env", "PYTHONPATH=/files", "python", "-c", program)
+        return json.loads(self._release.kubectl("exec", POD, "--container=load", "--", *command))
 
     def query(self, expression: str, at: float | None = None) -> list[tuple[dict[str, str], float]]:
         parameters = {"query": expression} | ({} if at is None else {"time": str(at)})

@@ -5,6 +5,7 @@ import os
 import shlex
 import shutil
 import subprocess
+import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -77,6 +78,17 @@ def run(
         output = (result.stdout[-2000:] + result.stderr[-2000:]).strip()
         raise CommandFailed(f"{line} exited with status {result.returncode}:\n{output}")
     return result.stdout
+
+
+def self_signed_certificate(host: str) -> dict[str, str]:
+    """Return the contents of a TLS secret for a host name."""
+    with tempfile.TemporaryDirectory() as directory:
+        key = Path(directory, "tls.key")
+        certificate = run(
+            "openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "1",
+            "-subj", "/CN=test", "-addext", f"subjectAltName=DNS:{host}", "-keyout", key,
+        )  # fmt: skip
+        return {"tls.crt": certificate, "tls.key": key.read_text(), "ca.crt": certificate}
 
 
 def is_installed(program: str) -> bool:

@@ -29,15 +29,21 @@ CPU_REQUESTS = {"etcd": "100m", "gateway": "50m"}
 class Layout:
     """The number of storage nodes, which is 0 in mode `single`, and of drives in each pod."""
 
+    name: str
     nodes: int
     drives: int
-
-    @property
-    def name(self) -> str:
-        return f"{self.nodes}x{self.drives}" if self.nodes else "single"
+    has_database: bool = False
 
 
-LAYOUTS = {layout.name: layout for layout in (Layout(3, 4), Layout(6, 2), Layout(0, 6))}
+LAYOUTS = {
+    layout.name: layout
+    for layout in (
+        Layout("3x4", 3, 4),
+        Layout("6x2", 6, 2),
+        Layout("postgres", 3, 4, has_database=True),
+        Layout("single", 0, 6),
+    )
+}
 
 
 def image_values(image: Image) -> Resource:
@@ -95,6 +101,10 @@ class Release:
         """The component that serves S3."""
         return "gateway" if self.layout.nodes else "store"
 
+    @property
+    def _store_option(self) -> list[str]:
+        return [] if self.layout.nodes else ["--dir=/var/lib/ostraka"]
+
     def path(self, kind: str, group: str = "") -> str:
         return f"{f'/apis/{group}' if group else '/api'}/v1/namespaces/{self.namespace}/{kind}"
 
@@ -112,7 +122,7 @@ class Release:
         pod = pod or next(
             item["metadata"]["name"] for item in self.pods(self.front) if is_ready(item)
         )
-        return self.kubectl("exec", pod, "--", "ostraka", "admin", *arguments)
+        return self.kubectl("exec", pod, "--", "ostraka", "admin", *arguments, *self._store_option)
 
     def install(self, chart: Path, values: Resource) -> None:
         self.helm("install", NAME, str(chart), "--values=-", stdin=json.dumps(values))
@@ -177,11 +187,10 @@ class Release:
     def save_state(self, prefix: str) -> None:
         """Save events, resources and the store's status next to the logs of the pods."""
         front = f"deploy/{FULL_NAME}-gateway" if self.layout.nodes else f"{FULL_NAME}-store-0"
-        directory = [] if self.layout.nodes else ["--dir=/var/lib/ostraka"]
         for name, arguments in {
             "events": ["get", "events", "--sort-by=.lastTimestamp", "--output=wide"],
             "resources": ["get", "all,pvc,pdb", "--output=wide"],
-            "status": ["exec", front, "--", "ostraka", "admin", "status", *directory],
+            "status": ["exec", front, "--", "ostraka", "admin", "status", *self._store_option],
         }.items():
             try:
                 text = self.kubectl(*arguments)

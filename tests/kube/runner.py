@@ -11,11 +11,11 @@ from pathlib import Path
 
 from tests.kube.api import ApiError
 from tests.kube.cluster import Cluster
-from tests.kube.images import Builder, previous_source
+from tests.kube.images import Builder, release_source
 from tests.kube.observer import Observer
 from tests.kube.programs import REPOSITORY, CommandFailed, log
 from tests.kube.release import CHART, PARITY, Layout, Release
-from tests.kube.scenarios import Scenario, Site, Version
+from tests.kube.scenarios import CURRENT, NOTHING, Scenario, Site, Version
 
 STRIPE_WIDTH = 6
 DAMAGE_METRICS = ("ostraka_drive_quarantined_shards", "ostraka_scrub_damaged_shards_total")
@@ -29,6 +29,7 @@ class Result:
     seconds: float = 0
     requests: int = 0
     slowest_seconds: float = 0
+    rejected_requests: int = 0
     failed_requests: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
     is_aborted: bool = False
@@ -39,10 +40,10 @@ class Result:
 
     def __str__(self) -> str:
         return (
-            f"{'ok' if self.has_passed else 'FAILED':6} {self.layout:6} {self.name:25} "
+            f"{'ok' if self.has_passed else 'FAILED':6} {self.layout:8} {self.name:31} "
             f"{self.seconds:4.0f} s, {self.requests:5} requests, "
             f"{len(self.failed_requests):3} failed, slowest {self.slowest_seconds:.1f} s"
-        )
+        ) + (f", {self.rejected_requests} got an expected 503" if self.rejected_requests else "")
 
 
 def allowed_alerts(scenario: Scenario, layout: Layout) -> set[str]:
@@ -66,6 +67,11 @@ def monitoring_problems(site: Site, scenario: Scenario, began: float) -> Iterato
             yield from observer.increases(metric, began)
 
 
+def first_commit(scenario: Scenario) -> str:
+    """Return the commit of the release that a scenario starts from, or "" for this checkout."""
+    return "" if scenario.needs in (NOTHING, CURRENT) else scenario.needs
+
+
 class Runner:
     def __init__(self, cluster: Cluster, builder: Builder, directory: Path, *, keep: bool) -> None:
         self.results: list[Result] = []
@@ -81,26 +87,31 @@ class Runner:
 
     def run(self, layout: Layout, scenarios: list[Scenario]) -> None:
         """Run scenarios in order. They share a release unless one is aborted halfway."""
-        for is_upgrade, group in groupby(scenarios, lambda scenario: scenario.needs == "previous"):
-            version = self._previous_version() if is_upgrade else Version(CHART, self._image)
+        for commit, group in groupby(scenarios, first_commit):
+            version = self._released_version(commit) if commit else Version(CHART, self._image)
             remaining = list(group)
             while remaining:
                 with self._new_site(layout) as site:
                     self._run_on_site(site, version, remaining)
 
-    def _previous_version(self) -> Version:
-        source = previous_source()
+    def _released_version(self, commit: str) -> Version:
+        source = release_source(commit)
         version = Version(source / "helm/ostraka", self._builder.ostraka(source))
         self._cluster.load(version.image)
         return version
 
     @contextmanager
     def _new_site(self, layout: Layout) -> Iterator[Site]:
+        postgres = self._builder.postgres() if layout.has_database else None
+        if postgres:
+            self._cluster.load(postgres)
         release = Release(self._cluster, layout, self._directory)
         log(f"namespace {release.namespace}, logs in {release.recorder.directory}")
         first = len(self.results)
         try:
-            yield Site(release, Observer(release), self._image, self._etcd, self._prometheus)
+            yield Site(
+                release, Observer(release), self._image, self._etcd, self._prometheus, postgres
+            )
         finally:
             if not self._keep:
                 release.delete()
@@ -109,7 +120,7 @@ class Runner:
 
     def _run_on_site(self, site: Site, version: Version, remaining: list[Scenario]) -> None:
         """Run and remove scenarios from the list until it is empty or one is aborted."""
-        if remaining[0].needs != "nothing":
+        if remaining[0].needs != NOTHING:
             setup = Scenario("(setup)", lambda site: site.install(version), is_clean=False)
             if self._run_scenario(site, setup).is_aborted:
                 log(f"not run: {', '.join(scenario.name for scenario in remaining)}")
@@ -150,6 +161,7 @@ class Runner:
         else:
             result.requests, result.failed_requests = report["requests"], report["failures"]
             result.slowest_seconds = report["slowest_seconds"]
+            result.rejected_requests = report["rejected"]
         self.results.append(result)
         log(str(result))
         for lines in (result.problems, result.failed_requests):

@@ -5,19 +5,22 @@ requests and alerts.
 """
 
 import json
+import tomllib
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Literal
+from secrets import token_hex
 
+from tests.kube import database, history
 from tests.kube.api import Resource
 from tests.kube.images import Image
 from tests.kube.observer import Observer
-from tests.kube.programs import CommandFailed
+from tests.kube.programs import REPOSITORY, CommandFailed
 from tests.kube.release import (
     CHART,
     FULL_NAME,
+    LAYOUTS,
     NAME,
     SELECTOR,
     SERVERS,
@@ -30,6 +33,8 @@ from tests.kube.release import (
 from tests.support.waiting import eventually
 
 RETRY_SECONDS = 300
+NOTHING, CURRENT = "nothing", "current"
+LAST_RELEASE, OLDER_RELEASE = "3b6c4af5", "5d71307a"
 
 
 @dataclass(frozen=True)
@@ -47,14 +52,25 @@ class Site:
     image: Image
     etcd: Image | None
     prometheus: Image
+    postgres: Image | None
 
     def install(self, version: Version) -> None:
         release = self.release
-        release.install(version.chart, chart_values(release.layout, version.image, self.etcd))
+        values = chart_values(release.layout, version.image, self.etcd)
+        if self.postgres:
+            database.start(release, self.postgres)
+            values["postgresql"] = database.CHART_VALUES
+        release.install(version.chart, values)
         self.observer.start(self.image, self.prometheus)
         release.wait_for_rollout()
         self.observer.resume()
         eventually(self.observer.is_scraping, 120, "Prometheus does not scrape the store")
+        if self.postgres:
+            eventually(
+                lambda: bool(self.observer.query("ostraka_postgres_in_use == 1")),
+                120,
+                "the records are not in PostgreSQL",
+            )
 
     def settle(self) -> None:
         """Wait until all pods are ready and the store is healthy, with the load running."""
@@ -68,14 +84,15 @@ class Site:
 class Scenario:
     """Steps to run under load.
 
-    `needs` is the version that must be installed beforehand. `is_clean` means that the steps harm no
-    drive and involve no earlier release, so that no shard may be reported as damaged.
+    `layouts` are those that can affect the outcome. `needs` is what must be installed beforehand:
+    NOTHING, CURRENT or the commit of a release. `is_clean` means that the steps harm no drive and
+    involve no earlier release, so that no shard may be reported as damaged.
     """
 
     name: str
     steps: Callable[[Site], None]
-    mode: Literal["cluster", "single", "both"] = "cluster"
-    needs: Literal["nothing", "current", "previous"] = "current"
+    layouts: tuple[str, ...] = tuple(LAYOUTS)
+    needs: str = CURRENT
     is_clean: bool = True
     loses_node: bool = False
 
@@ -138,10 +155,39 @@ def helm_test(site: Site) -> None:
     site.release.helm("test", NAME)
 
 
+def run_image(site: Site) -> None:
+    """Run the image's default command without the chart, and store an object in it."""
+    release, name = site.release, "image"
+    keys = {"OSTRAKA_ROOT_ACCESS_KEY": "imagetest", "OSTRAKA_ROOT_SECRET_KEY": token_hex(20)}
+    container = {
+        "name": name,
+        "image": str(site.image),
+        "imagePullPolicy": "IfNotPresent",
+        "env": [{"name": key, "value": value} for key, value in keys.items()],
+        "securityContext": {"readOnlyRootFilesystem": True, "runAsNonRoot": True},
+        "readinessProbe": {"httpGet": {"path": "/minio/health/ready", "port": 9000}},
+        "volumeMounts": [{"name": "tmp", "mountPath": "/tmp"}],
+    }
+    spec = {"containers": [container], "volumes": [{"name": "tmp", "emptyDir": {}}]}
+    release.api.request(release.path("pods"), "POST", {"metadata": {"name": name}, "spec": spec})
+    eventually(lambda: is_ready(release.pod(name)), 300, "the image does not serve")
+    version = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["version"]
+    assert release.kubectl("exec", name, "--", "ostraka", "--version").split()[-1] == version
+    address = release.api.request(f"{release.path('pods')}/{name}")["status"]["podIP"]
+    login = (f"http://{address}:9000", *keys.values())
+    assert site.observer.evaluate(f"round_trip(connect(*{login}))"), "the object has changed"
+    release.kubectl("delete", "pod", name)
+
+
 def upgrade(site: Site) -> None:
-    before = site.release.pods(*SERVERS)
-    site.release.upgrade(f"image.tag={site.image.tag}")
-    require_replaced(site.release, before)
+    """Upgrade to the current version. In mode `single`, the load pauses while the pod restarts."""
+    release = site.release
+    before = release.pods(*SERVERS)
+    if not release.layout.nodes:
+        site.observer.pause()
+    release.upgrade(f"image.tag={site.image.tag}")
+    require_replaced(release, before)
+    site.observer.resume()
 
 
 def rollout_restart(site: Site) -> None:
@@ -277,11 +323,33 @@ def lose_metadata(site: Site) -> None:
 
 
 def upgrade_and_lose_metadata(site: Site) -> None:
-    site.observer.pause()
     upgrade(site)
-    site.observer.resume()
     site.settle()
     lose_metadata(site)
+
+
+def with_history(steps: Callable[[Site], None]) -> Callable[[Site], None]:
+    """Turn bucket history on before the steps, and rewind to that time after them."""
+
+    def run(site: Site) -> None:
+        keys = history.record(site.release, site.observer)
+        steps(site)
+        history.verify(site.release, site.observer, keys)
+
+    return run
+
+
+def restart_database(site: Site) -> None:
+    """Restart the standby and then the primary. Ostraka's pods must reconnect by themselves."""
+    release = site.release
+    before = identities(release.pods(*SERVERS))
+    for name in (database.STANDBY, database.PRIMARY):
+        with site.observer.expect_outage():
+            release.kubectl("delete", "pod", name)
+            database.wait_for_standby(release)
+        site.observer.wait_for_requests(50)
+    restarted = before - identities(release.pods(*SERVERS))
+    assert not restarted, f"pods restarted: {sorted(name for name, _, _ in restarted)}"
 
 
 def uninstall(site: Site) -> None:
@@ -294,25 +362,43 @@ def uninstall(site: Site) -> None:
     eventually(lambda: len(release.recorder.pods()) == 1, 300, "a pod outlived the release")
 
 
-SCENARIOS = (
-    Scenario("install", install, mode="both", needs="nothing"),
-    Scenario("helm-test", helm_test, mode="both"),
-    Scenario("rollout-restart", rollout_restart),
-    Scenario("upgrade-during-rollout", upgrade_during_rollout),
-    Scenario("evict-services", evict_services),
-    Scenario("evict-nodes", evict_nodes),
-    Scenario("resize-etcd", resize_etcd),
-    Scenario("cold-start", cold_start),
-    Scenario("scale-nodes", scale_nodes),
-    Scenario("replace-volumes", replace_volumes, is_clean=False, loses_node=True),
-    Scenario("lose-metadata", lose_metadata, mode="single"),
-    Scenario("uninstall", uninstall, mode="both"),
-    Scenario("upgrade", upgrade, needs="previous", is_clean=False),
-    Scenario(
-        "upgrade-and-lose-metadata",
-        upgrade_and_lose_metadata,
-        mode="single",
-        needs="previous",
-        is_clean=False,
+SINGLE, POSTGRES = ("single",), ("postgres",)
+ON_ETCD = ("3x4", "6x2")
+CLUSTERS = (*ON_ETCD, *POSTGRES)
+from_last_release = partial(Scenario, needs=LAST_RELEASE, is_clean=False)
+from_older_release = partial(Scenario, needs=OLDER_RELEASE, is_clean=False)
+
+STAGES = {
+    "restarts": (
+        Scenario("install", install, needs=NOTHING),
+        Scenario("helm-test", helm_test, ("3x4", *POSTGRES, *SINGLE)),
+        Scenario("run-image", run_image, SINGLE),
+        Scenario("rollout-restart", rollout_restart, CLUSTERS),
+        Scenario("upgrade-during-rollout", upgrade_during_rollout, ON_ETCD),
+        Scenario("evict-nodes", evict_nodes, ON_ETCD),
     ),
-)
+    "services": (
+        Scenario("restart-database", restart_database, POSTGRES),
+        Scenario("evict-services", evict_services, ("3x4", *POSTGRES)),
+        Scenario("resize-etcd", resize_etcd, ("3x4",)),
+        Scenario("cold-start", cold_start, ("3x4", *POSTGRES)),
+        Scenario("lose-metadata", lose_metadata, SINGLE),
+        Scenario("uninstall", uninstall, ("3x4", *SINGLE)),
+    ),
+    "drives": (
+        Scenario("scale-nodes", scale_nodes, CLUSTERS),
+        Scenario("replace-volumes", replace_volumes, CLUSTERS, is_clean=False, loses_node=True),
+    ),
+    "last-release": (
+        from_last_release("upgrade", with_history(upgrade), CLUSTERS),
+        from_last_release(
+            "upgrade-and-lose-metadata", with_history(upgrade_and_lose_metadata), SINGLE
+        ),
+    ),
+    "older-release": (
+        from_older_release("older-upgrade", upgrade, ON_ETCD),
+        from_older_release("older-upgrade-and-lose-metadata", upgrade_and_lose_metadata, SINGLE),
+    ),
+}
+"""The scenarios in groups of a few minutes. `make kube-test` resumes with a layout and a stage."""
+SCENARIOS = tuple(scenario for stage in STAGES.values() for scenario in stage)

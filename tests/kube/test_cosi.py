@@ -7,7 +7,6 @@ import re
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,7 +15,7 @@ from tests.kube import cosi_upstream
 from tests.kube.__main__ import choose_builder, open_cluster
 from tests.kube.api import ApiError
 from tests.kube.cluster import choose_context
-from tests.kube.programs import CACHE, REPOSITORY, Unavailable, run
+from tests.kube.programs import CACHE, REPOSITORY, Unavailable, self_signed_certificate
 from tests.kube.release import CHART, FULL_NAME, LAYOUTS, Release, chart_values, image_values
 from tests.support.waiting import eventually
 
@@ -48,23 +47,14 @@ def documented_example(kind: str) -> str:
     return next(example for example in examples if f"kind: {kind}\n" in example)
 
 
-def create_tls_secret(release: Release, directory: Path) -> None:
-    certificate, key = directory / "tls.crt", directory / "tls.key"
-    run(
-        "openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "1", "-subj", "/CN=s3",
-        "-addext", f"subjectAltName=DNS:{FULL_NAME}.{release.namespace}.svc",
-        "-out", certificate, "-keyout", key,
-    )  # fmt: skip
-    files = {"tls.crt": certificate, "tls.key": key, "ca.crt": certificate}
-    data = {name: path.read_text() for name, path in files.items()}
+def create_tls_secret(release: Release) -> None:
+    data = self_signed_certificate(f"{FULL_NAME}.{release.namespace}.svc")
     secret = {"metadata": {"name": "s3-tls"}, "stringData": data}
     release.api.request(release.path("secrets"), "POST", secret)
 
 
 @pytest.fixture(scope="module")
-def release(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Release]:
+def release(request: pytest.FixtureRequest) -> Iterator[Release]:
     """A store with TLS and the driver, in a namespace that enforces the restricted standard."""
     with ExitStack() as stack:
         try:
@@ -82,7 +72,7 @@ def release(
         stack.callback(cosi_upstream.remove_finalizers, cluster)
         label = "pod-security.kubernetes.io/enforce=restricted"
         release.kubectl("label", "namespace", release.namespace, label)
-        create_tls_secret(release, tmp_path_factory.mktemp("tls"))
+        create_tls_secret(release)
         values = chart_values(release.layout, image, None) | {
             "console": {},
             "provisioning": {},

@@ -11,14 +11,24 @@ from tests.kube.__main__ import EXIT_UNAVAILABLE
 from tests.kube.cluster import PRIVATE, choose_context
 from tests.kube.programs import REPOSITORY, Unavailable
 from tests.kube.release import LAYOUTS
+from tests.kube.scenarios import STAGES
+
+PARTS = [
+    pytest.param(layout, names, id=f"{layout}-{stage}")
+    for layout in LAYOUTS
+    for stage, scenarios in STAGES.items()
+    if (names := [scenario.name for scenario in scenarios if layout in scenario.layouts])
+]
 
 
 @pytest.mark.kube
+@pytest.mark.resumed_alone
 @pytest.mark.timeout(2 * 3600)
-@pytest.mark.parametrize("layout", LAYOUTS)
-def test_the_chart_passes_every_scenario(layout: str) -> None:
+@pytest.mark.parametrize(("layout", "scenarios"), PARTS)
+def test_the_chart_passes_every_scenario(layout: str, scenarios: list[str]) -> None:
     context = os.environ.get("CONTEXT", "")
     command = [sys.executable, "-m", "tests.kube", "test", "--context", context, "--layout", layout]
+    command += ["--scenario", *scenarios]
     with subprocess.Popen(command, cwd=REPOSITORY, stderr=subprocess.PIPE, text=True) as process:
         try:
             _, errors = process.communicate()
