@@ -89,7 +89,7 @@ def start() -> bool:
                     *_join_cgroups(),
                     "unshare", "--mount", "--net", "--pid", "--uts", "--ipc", "--cgroup",
                     "--fork", "--kill-child", "--mount-proc",
-                    sys.executable, "-u", "-m", NODE_MODULE, str(pause),
+                    sys.executable, "-u", "-m", NODE_MODULE, str(pause), require_etcd(),
                 ],
                 cwd=REPOSITORY,
                 env={**os.environ, "PATH": SEARCH_PATH},

@@ -203,10 +203,10 @@ def is_ready(api: Api) -> bool:
         return False
 
 
-def start_kubernetes(api: Api) -> None:
+def start_kubernetes(api: Api, etcd: str) -> None:
     kubeconfig = f"--kubeconfig={STATE / 'kubeconfig'}"
     start("containerd", "--config=containerd.toml")
-    start(str(CACHE / "etcd"), "--data-dir=/var/lib/etcd", "--unsafe-no-fsync")
+    start(etcd, "--data-dir=/var/lib/etcd", "--unsafe-no-fsync")
     start(
         "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--bind-address={NODE_IP}",
         f"--advertise-address={NODE_IP}", f"--service-cluster-ip-range={SERVICE_NETWORK}",
@@ -240,7 +240,7 @@ def start_kubernetes(api: Api) -> None:
     start("coredns", "-conf", "Corefile")
 
 
-def main(pause_image: str) -> None:
+def main(pause_image: str, etcd: str) -> None:
     assert os.getpid() == 1, "this module must run in new namespaces: python -m tests.kube up"
     os.chdir(STATE)
     write_certificates()
@@ -248,7 +248,7 @@ def main(pause_image: str) -> None:
     isolate_filesystems()
     create_network()
     api = Api(Path("/run/api.sock"))
-    start_kubernetes(api)
+    start_kubernetes(api, etcd)
     # The add-ons need their own process, because this one collects the status of every child.
     if os.fork() == 0:
         private_addons.serve(api, STATE / "volumes", NODE_NAME)
@@ -258,4 +258,4 @@ def main(pause_image: str) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(*sys.argv[1:])
