@@ -244,6 +244,8 @@ class OfflineBuilder(Builder):
         authorities = ssl.get_default_verify_paths().cafile or "/etc/ssl/certs/ca-certificates.crt"
         (CACHE / "pip.conf").write_text("[global]\ncert = /etc/pip-ca.crt\ntimeout = 180\n")
         open_files = getrlimit(RLIMIT_NOFILE)[1]
+        # An interrupted build leaves containers, whose images could not be removed below.
+        self._buildah("rm", "--all")
         self._buildah(
             "build", "--layers", "--pull-never", "--isolation=chroot", "--format=docker",
             f"--build-arg=BASE={BASE}", f"--tag={image}",
