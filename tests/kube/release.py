@@ -63,8 +63,10 @@ def chart_values(layout: Layout, ostraka: Image, etcd: Image | None) -> Resource
             "node": {"replicas": layout.nodes, "drives": {"count": layout.drives}},
             "etcd": {"image": image_values(etcd)} if etcd else {},
         }
+    # With PostgreSQL, a keeper commits every transaction, so it must not starve either.
+    cpu = CPU_REQUESTS | ({"keeper": CPU_REQUESTS["etcd"]} if layout.has_database else {})
     for component in ("node", "gateway", "keeper", "etcd") if layout.nodes else ("store",):
-        requests = {"cpu": CPU_REQUESTS.get(component, "20m"), "memory": "128Mi"}
+        requests = {"cpu": cpu.get(component, "20m"), "memory": "128Mi"}
         values.setdefault(component, {})["resources"] = {"requests": requests}
     return values
 
