@@ -22,7 +22,7 @@ from tests.kube.programs import (
 )
 from tests.kube.release import LAYOUTS
 from tests.kube.runner import Runner
-from tests.kube.scenarios import SCENARIOS
+from tests.kube.scenarios import SCENARIO_NAMES, plan
 
 EXIT_UNAVAILABLE = 77
 """The exit status for a machine on which the tests cannot run, as in Automake's test protocol."""
@@ -34,8 +34,7 @@ def parse_arguments() -> argparse.Namespace:
     test = commands.add_parser("test", help="run scenarios")
     test.add_argument("--context", default="", help=f"kubeconfig context, or `{PRIVATE}`")
     test.add_argument("--layout", nargs="+", choices=LAYOUTS, default=list(LAYOUTS))
-    names = [scenario.name for scenario in SCENARIOS]
-    test.add_argument("--scenario", nargs="+", choices=names, default=names)
+    test.add_argument("--scenario", nargs="+", choices=SCENARIO_NAMES, default=SCENARIO_NAMES)
     test.add_argument("--keep", action="store_true", help="keep the namespaces and all logs")
     test.add_argument("--buildah", action="store_true", help="use buildah with a named context")
     commands.add_parser("up", help="start the private cluster, and leave it running")
@@ -92,22 +91,15 @@ def choose_builder(context: str, *, use_buildah: bool) -> Builder:
 
 def run_scenarios(options: argparse.Namespace) -> bool:
     context = choose_context(options.context)
-    plan = {
-        layout: [
-            scenario
-            for scenario in SCENARIOS
-            if scenario.name in options.scenario and layout.name in scenario.layouts
-        ]
-        for layout in (LAYOUTS[name] for name in options.layout)
-    }
-    if not any(plan.values()):
+    parts = plan(options.layout, options.scenario)
+    if not parts:
         sys.exit("None of these scenarios applies to these layouts. Choose another layout.")
     builder = choose_builder(context, use_buildah=options.buildah)
     builder.ostraka(REPOSITORY)
     with open_cluster(context, keep=options.keep) as cluster:
         runner = Runner(cluster, builder, CACHE / "results", keep=options.keep)
-        for layout, scenarios in plan.items():
-            runner.run(layout, scenarios)
+        for layout, _, scenarios in parts:
+            runner.run(LAYOUTS[layout], scenarios)
     print("", *runner.results, sep="\n")
     return all(result.has_passed for result in runner.results)
 

@@ -218,4 +218,4 @@ class Release:
         # While a pod remains, Kubernetes would wait for half of its grace period before a retry.
         pods = self.path("pods")
         eventually(lambda: not self.api.request(pods)["items"], WAIT_SECONDS, "pods do not stop")
-        self._cluster.kubectl("delete", "namespace", self.namespace)
+        self._cluster.kubectl("delete", "namespace", self.namespace, "--wait=false")

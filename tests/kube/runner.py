@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from itertools import groupby
 from pathlib import Path
 
 from tests.kube.api import ApiError
@@ -67,11 +66,6 @@ def monitoring_problems(site: Site, scenario: Scenario, began: float) -> Iterato
             yield from observer.increases(metric, began)
 
 
-def first_commit(scenario: Scenario) -> str:
-    """Return the commit of the release that a scenario starts from, or "" for this checkout."""
-    return "" if scenario.needs in (NOTHING, CURRENT) else scenario.needs
-
-
 class Runner:
     def __init__(self, cluster: Cluster, builder: Builder, directory: Path, *, keep: bool) -> None:
         self.results: list[Result] = []
@@ -86,13 +80,14 @@ class Runner:
             cluster.load(image)
 
     def run(self, layout: Layout, scenarios: list[Scenario]) -> None:
-        """Run scenarios in order. They share a release unless one is aborted halfway."""
-        for commit, group in groupby(scenarios, first_commit):
-            version = self._released_version(commit) if commit else Version(CHART, self._image)
-            remaining = list(group)
-            while remaining:
-                with self._new_site(layout) as site:
-                    self._run_on_site(site, version, remaining)
+        """Run scenarios of one stage in order. They share a release unless one is aborted halfway."""
+        needs = scenarios[0].needs
+        is_current = needs in (NOTHING, CURRENT)
+        version = Version(CHART, self._image) if is_current else self._released_version(needs)
+        remaining = list(scenarios)
+        while remaining:
+            with self._new_site(layout) as site:
+                self._run_on_site(site, version, remaining)
 
     def _released_version(self, commit: str) -> Version:
         source = release_source(commit)

@@ -6,7 +6,7 @@ requests and alerts.
 
 import json
 import tomllib
-from collections.abc import Callable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -400,5 +400,15 @@ STAGES = {
         from_older_release("older-upgrade-and-lose-metadata", upgrade_and_lose_metadata, SINGLE),
     ),
 }
-"""The scenarios in groups of a few minutes. `make kube-test` resumes with a layout and a stage."""
-SCENARIOS = tuple(scenario for stage in STAGES.values() for scenario in stage)
+"""The scenarios in groups of a few minutes, each of which has its own installation."""
+SCENARIO_NAMES = [scenario.name for stage in STAGES.values() for scenario in stage]
+
+
+def plan(layouts: Iterable[str], names: Container[str]) -> list[tuple[str, str, list[Scenario]]]:
+    """Return each layout and stage to which some of the named scenarios apply, and those scenarios."""
+    return [
+        (layout, stage, chosen)
+        for layout in layouts
+        for stage, scenarios in STAGES.items()
+        if (chosen := [item for item in scenarios if item.name in names and layout in item.layouts])
+    ]

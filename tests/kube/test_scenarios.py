@@ -11,13 +11,11 @@ from tests.kube.__main__ import EXIT_UNAVAILABLE
 from tests.kube.cluster import PRIVATE, choose_context
 from tests.kube.programs import REPOSITORY, Unavailable
 from tests.kube.release import LAYOUTS
-from tests.kube.scenarios import STAGES
+from tests.kube.scenarios import SCENARIO_NAMES, plan
 
 PARTS = [
-    pytest.param(layout, names, id=f"{layout}-{stage}")
-    for layout in LAYOUTS
-    for stage, scenarios in STAGES.items()
-    if (names := [scenario.name for scenario in scenarios if layout in scenario.layouts])
+    pytest.param(layout, [scenario.name for scenario in scenarios], id=f"{layout}-{stage}")
+    for layout, stage, scenarios in plan(LAYOUTS, SCENARIO_NAMES)
 ]
 
 
