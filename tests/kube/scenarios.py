@@ -340,7 +340,7 @@ def with_history(steps: Callable[[Site], None]) -> Callable[[Site], None]:
 
 
 def restart_database(site: Site) -> None:
-    """Restart the standby and then the primary. Ostraka's pods must reconnect by themselves."""
+    """Restart the standby and then the primary. Ostraka's pods must reconnect automatically."""
     release = site.release
     before = identities(release.pods(*SERVERS))
     for name in (database.STANDBY, database.PRIMARY):
