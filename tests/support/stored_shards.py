@@ -1,7 +1,8 @@
-"""Lists the shards of objects on the drives in the DIR of a running `serve`."""
+"""Lists the shards of objects on the drives of a running store."""
 
 import sqlite3
 from contextlib import closing
+from pathlib import Path
 
 from storage_node.formats.layout import INDEX_NAME
 from storage_node.interface import SNAPSHOT_ID_SUFFIX
@@ -15,9 +16,11 @@ def shard_keys(store: StoreProcess) -> list[bytes]:
     """
     indexes = list(store.directory.glob(f"drive*/{INDEX_NAME}"))
     assert indexes
-    found: list[bytes] = []
-    for index in indexes:
-        with closing(sqlite3.connect(f"{index.as_uri()}?mode=ro", uri=True)) as file:
-            shards = file.execute("SELECT key FROM shards").fetchall()
-        found += [key for (key,) in shards if not key[:-1].endswith(SNAPSHOT_ID_SUFFIX)]
-    return sorted(found)
+    return sorted(key for index in indexes for key in shard_keys_of_drive(index.parent))
+
+
+def shard_keys_of_drive(drive: Path) -> list[bytes]:
+    """Return the keys in one drive's index, without those of metadata snapshots."""
+    with closing(sqlite3.connect(f"{(drive / INDEX_NAME).as_uri()}?mode=ro", uri=True)) as file:
+        shards = file.execute("SELECT key FROM shards").fetchall()
+    return [key for (key,) in shards if not key[:-1].endswith(SNAPSHOT_ID_SUFFIX)]

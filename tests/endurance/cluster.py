@@ -1,0 +1,186 @@
+"""The three machines of the endurance test, their shortened timers, and the buckets."""
+
+import json
+import math
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import httpx
+from prometheus_client.parser import text_string_to_metric_families
+
+from ops.config.environment import LIFECYCLE_DAY_SECONDS, SNAPSHOT_SECONDS
+from ops.health.result import State
+from tests.support import warm_start
+from tests.support.health_oracle import HealthOracle
+from tests.support.machines import PORT, Machine, start_cluster
+from tests.support.store_process import CLEAN_ENVIRONMENT
+from tests.support.waiting import eventually
+
+DAY_SECONDS = 5
+EXPIRY_DAYS = 8
+ABORT_DAYS = 12
+KEEP_SECONDS = 30
+RECOVERY_SECONDS = 600.0
+COLD_CLASS = "COLD"
+ENVIRONMENT = {
+    LIFECYCLE_DAY_SECONDS: str(DAY_SECONDS),
+    SNAPSHOT_SECONDS: "60",  # the drives keep all metadata changes since the last but one snapshot
+}
+CONSTANTS = {"ops.keeper.gc.sweep.EVERY_SECONDS": 60.0}
+
+
+class Bucket(NamedTuple):
+    name: str
+    compression: str = "off"
+    is_encrypted: bool = False
+    is_versioned: bool = False
+    has_history: bool = False
+    lifetime_seconds: float = math.inf
+    """The age from which a lifecycle rule may delete a current object."""
+
+
+PLAIN = Bucket("plain")
+REWOUND = Bucket("rewound", "on", has_history=True)
+VERSIONED = Bucket("versioned", "on-with-encryption", is_encrypted=True, is_versioned=True)
+"""The clients track and delete the versions of this bucket."""
+RECYCLED = Bucket("recycled", is_encrypted=True, is_versioned=True, has_history=True)
+"""Lifecycle rules transition and delete the noncurrent versions of this bucket."""
+EXPIRING = Bucket("expiring", "on", has_history=True, lifetime_seconds=EXPIRY_DAYS * DAY_SECONDS)
+LIMITED = Bucket("limited")
+BUCKETS = (PLAIN, REWOUND, VERSIONED, RECYCLED, EXPIRING, LIMITED)
+
+_ABORT_RULE = {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": ABORT_DAYS}}
+_RULES: dict[Bucket, dict[str, Any]] = {
+    PLAIN: {"Transitions": [{"Days": 20, "StorageClass": COLD_CLASS}]},
+    EXPIRING: {
+        "Transitions": [{"Days": 2, "StorageClass": COLD_CLASS}],
+        "Expiration": {"Days": EXPIRY_DAYS},
+    },
+    RECYCLED: {
+        "NoncurrentVersionTransitions": [{"NoncurrentDays": 2, "StorageClass": COLD_CLASS}],
+        "NoncurrentVersionExpiration": {"NoncurrentDays": 4},
+        "Expiration": {"ExpiredObjectDeleteMarker": True},
+    },
+}
+
+
+class AdminFailed(Exception):
+    """An `ostraka admin` command exited with an error."""
+
+
+class Cluster:
+    """Three machines. The first is never restarted, so that its processes would show a leak."""
+
+    def __init__(self, machines: list[Machine]) -> None:
+        """Start the machines, and wait until the state is `ok`."""
+        self.machines, self.first = machines, machines[0]
+        for machine in machines:
+            machine.constants, machine.environment = dict(CONSTANTS), dict(ENVIRONMENT)
+        start_cluster(machines, "--scheme", "4+2")
+        self.credentials = self.first.state / "credentials.json"
+        self.await_ok()
+
+    @property
+    def drives(self) -> list[Path]:
+        return [drive for machine in self.machines for drive in machine.drives]
+
+    def admin(self, *words: str) -> Any:
+        """Run an admin command in a new process. Unlike `Machine.admin`, this is thread-safe."""
+        environment = CLEAN_ENVIRONMENT | {"OSTRAKA_DIR": str(self.first.state)}
+        done = warm_start.run(["admin", *words, "--json"], environment, RECOVERY_SECONDS)
+        if done.returncode:
+            raise AdminFailed(f"ostraka admin {' '.join(words)}: {done.stderr}{done.stdout}")
+        return json.loads(done.stdout)
+
+    def await_ok(self) -> None:
+        """Wait until every machine reports the state `ok`. Only the main thread may call this."""
+        for machine in self.machines:
+            _await_ok(HealthOracle.of_machine(machine, self.credentials))
+
+    def create_buckets(self) -> None:
+        s3 = self.first.client(self.credentials)
+        self.admin("scheme", "class", "set", COLD_CLASS, "3+3")
+        for bucket in BUCKETS:
+            name = bucket.name
+            s3.create_bucket(Bucket=name)
+            self.admin("bucket", "compression", name, bucket.compression)
+            if bucket.has_history:
+                self.admin("bucket", "history", name, "--keep", f"{KEEP_SECONDS}s")
+            if bucket.is_versioned:
+                s3.put_bucket_versioning(Bucket=name, VersioningConfiguration={"Status": "Enabled"})
+            if bucket.is_encrypted:
+                default = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
+                s3.put_bucket_encryption(
+                    Bucket=name, ServerSideEncryptionConfiguration={"Rules": [default]}
+                )
+            rule = {"Status": "Enabled", "Filter": {}, **_ABORT_RULE, **_RULES.get(bucket, {})}
+            s3.put_bucket_lifecycle_configuration(
+                Bucket=name, LifecycleConfiguration={"Rules": [rule]}
+            )
+        self.admin(
+            "limit", "set", "bucket", LIMITED.name, "--requests", "3", "--bandwidth", "300kB"
+        )
+
+    def delete_buckets(self) -> None:
+        """Delete all uploads, versions, snapshots and history, and then the buckets."""
+        s3 = self.first.client(self.credentials)
+        for bucket in BUCKETS:
+            name = bucket.name
+            s3.delete_bucket_lifecycle(Bucket=name)
+            for upload in s3.list_multipart_uploads(Bucket=name).get("Uploads", ()):
+                s3.abort_multipart_upload(
+                    Bucket=name, Key=upload["Key"], UploadId=upload["UploadId"]
+                )
+            while versions := _list_some_versions(s3, name):
+                errors = s3.delete_objects(Bucket=name, Delete={"Objects": versions}).get("Errors")
+                assert not errors, f"cannot delete from {name}: {errors}"
+            if bucket.has_history:
+                for snapshot in self.admin("bucket", "snapshot", "list", name):
+                    self.delete_snapshot(name, snapshot["name"])
+                self.admin("bucket", "history", name, "--keep", "off", "--yes")
+        for bucket in BUCKETS:
+            self._await_history_deleted(bucket.name)
+            s3.delete_bucket(Bucket=bucket.name)
+
+    def delete_snapshot(self, bucket: str, name: str) -> None:
+        """Delete a snapshot, which may have just expired if a rewind created it."""
+        try:
+            self.admin("bucket", "snapshot", "delete", bucket, name)
+        except AdminFailed:
+            if name in [each["name"] for each in self.admin("bucket", "snapshot", "list", bucket)]:
+                raise
+
+    def _await_history_deleted(self, bucket: str) -> None:
+        eventually(
+            lambda: not self.admin("bucket", "history", bucket)["is_being_deleted"],
+            RECOVERY_SECONDS,
+            f"the history of {bucket} is not deleted",
+        )
+
+
+def read_metrics(machine: Machine) -> dict[str, float]:
+    """Return the metrics of a machine's gateway, each summed over its labels."""
+    url = f"http://{machine.address}:{PORT + 1}/metrics"
+    text = httpx.get(url, timeout=60, trust_env=False).raise_for_status().text
+    totals: dict[str, float] = {}
+    for family in text_string_to_metric_families(text):
+        for sample in family.samples:
+            totals[sample.name] = totals.get(sample.name, 0) + sample.value
+    return totals
+
+
+def _await_ok(oracle: HealthOracle) -> None:
+    def is_ok() -> bool:
+        health = oracle.read_health()
+        return not isinstance(health, str) and health.state is State.OK
+
+    try:
+        eventually(is_ok, RECOVERY_SECONDS)
+    except AssertionError:
+        raise AssertionError(f"the state does not become ok: {oracle.read_health()}") from None
+
+
+def _list_some_versions(s3: Any, bucket: str) -> list[dict[str, str]]:
+    page = s3.list_object_versions(Bucket=bucket)
+    entries = (*page.get("Versions", ()), *page.get("DeleteMarkers", ()))
+    return [{"Key": entry["Key"], "VersionId": entry["VersionId"]} for entry in entries]

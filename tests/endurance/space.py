@@ -1,0 +1,74 @@
+"""Measures the drives without asking the store, and decides whether their space has returned."""
+
+import contextlib
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from storage_node.drive.segments import PREWRITE_SIZE_BYTES, SEGMENT_SIZE_BYTES
+from storage_node.formats.layout import FILES, SEGMENTS, parse_file_name
+from storage_node.interface import SNAPSHOT_ID_SUFFIX
+from tests.support.stored_shards import shard_keys_of_drive
+
+SLACK_BYTES_PER_DRIVE = 8 << 20
+"""Room for the index with its write-ahead log, and for empty directories."""
+CANARY_SHARDS_PER_DRIVE = 30
+"""Room for the objects that the canary keeps writing and deleting."""
+
+
+class DriveContents(NamedTuple):
+    size_bytes: int
+    """The allocated blocks, without those of `open_segments_bytes`."""
+    open_segments_bytes: int
+    """The newest segment of each drive, which is compacted only once it is full."""
+    shards: frozenset[tuple[Path, bytes]]
+    """The drive and key of every shard, except those of metadata snapshots."""
+
+    def __str__(self) -> str:
+        return (
+            f"{len(self.shards)} shards and {self.size_bytes / 2**20:.0f} MiB"
+            f" + {self.open_segments_bytes / 2**20:.0f} MiB of open segments"
+        )
+
+
+def measure_drives(drives: Sequence[Path]) -> DriveContents:
+    """Add up the allocated blocks, and list the shards in the directories and in the indexes."""
+    size_bytes, open_segments_bytes, shards = 0, 0, set[tuple[Path, bytes]]()
+    for drive in drives:
+        shards |= {(drive, key) for key in shard_keys_of_drive(drive)}
+        for directory, subdirectories, names in os.walk(drive):
+            for name in (*subdirectories, *names):
+                with contextlib.suppress(FileNotFoundError):
+                    allocated_bytes = Path(directory, name).stat().st_blocks * 512
+                    if Path(directory) == drive / SEGMENTS and name == max(names):
+                        open_segments_bytes += allocated_bytes
+                    else:
+                        size_bytes += allocated_bytes
+            if Path(directory).is_relative_to(drive / FILES):
+                found = filter(None, map(parse_file_name, names))
+                shards |= {
+                    (drive, shard.blob + bytes([shard.index]))
+                    for shard in found
+                    if not shard.blob.endswith(SNAPSHOT_ID_SUFFIX)
+                }
+    return DriveContents(size_bytes, open_segments_bytes, frozenset(shards))
+
+
+def describe_leftovers(
+    empty: DriveContents, at_deletion: DriveContents, now: DriveContents, drives: int
+) -> str:
+    """Return what remains on the drives that should not, or "" if the space has returned.
+
+    Not one shard may remain of those that existed when the last bucket was deleted.
+    """
+    if old := now.shards & at_deletion.shards:
+        drive, key = min(old)
+        return f"{len(old)} shards of deleted data remain, such as {key.hex()} on {drive}"
+    if (
+        len(now.shards) > len(empty.shards) + drives * CANARY_SHARDS_PER_DRIVE
+        or now.size_bytes > empty.size_bytes + drives * SLACK_BYTES_PER_DRIVE
+        or now.open_segments_bytes > drives * (SEGMENT_SIZE_BYTES + PREWRITE_SIZE_BYTES)
+    ):
+        return f"the drives hold {now}, but held {empty} when the cluster was empty"
+    return ""
