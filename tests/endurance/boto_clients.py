@@ -48,7 +48,7 @@ class MixedClient(Client):
             self._append: 16,
             self._read_range: 14,
             self._copy: 10,
-            self._delete: 10,
+            self._delete_key: 10,
             self._list: 8,
             self._upload_parts: 3,
             self._abandon_upload: 3,
@@ -91,7 +91,7 @@ class MixedClient(Client):
         content = self.new_content(location.bucket, choose_piece(self.chance))
         self._write(location, content, "put_object", Body=content.read())
 
-    def _delete(self, location: Location) -> None:
+    def _delete_key(self, location: Location) -> None:
         self._write(location, None, "delete_object")
 
     def _list(self, location: Location) -> None:

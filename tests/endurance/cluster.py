@@ -2,7 +2,6 @@
 
 import json
 import math
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import httpx
@@ -79,10 +78,6 @@ class Cluster:
         start_cluster(machines, "--scheme", "4+2")
         self.credentials = self.first.state / "credentials.json"
         self.await_ok()
-
-    @property
-    def drives(self) -> list[Path]:
-        return [drive for machine in self.machines for drive in machine.drives]
 
     def admin(self, *words: str) -> Any:
         """Run an admin command in a new process. Unlike `Machine.admin`, this is thread-safe."""

@@ -51,7 +51,7 @@ class EnduranceRun:
 
     def __init__(self, cluster: Cluster, journal: Journal, seed: int, figures: list[str]) -> None:
         self._cluster, self._journal, self._seed, self._figures = cluster, journal, seed, figures
-        self._empty = measure_drives(cluster.drives)
+        self._empty = measure_drives(cluster.machines)
         kinds: dict[str, type[Client]] = {
             **{f"mixed-{number}": MixedClient for number in range(MIXED_CLIENTS)},
             "rewinding": RewindingClient,
@@ -93,18 +93,19 @@ class EnduranceRun:
         )
 
     def delete_everything(self) -> None:
-        drives, began = self._cluster.drives, time.monotonic()
-        full = measure_drives(drives)
+        machines, began = self._cluster.machines, time.monotonic()
+        drives = sum(len(machine.drives) for machine in machines)
+        full = measure_drives(machines)
         self._cluster.delete_buckets()
         self._journal.note("all buckets are deleted")
-        at_deletion = now = measure_drives(drives)
-        while leftovers := describe_leftovers(self._empty, at_deletion, now, len(drives)):
+        at_deletion = now = measure_drives(machines)
+        while leftovers := describe_leftovers(self._empty, at_deletion, now, drives):
             self._journal.note(f"{now}: {leftovers}")
             if time.monotonic() > began + SPACE_RETURN_SECONDS:
                 self._journal.report_problem(f"the space does not return: {leftovers}")
                 break
             time.sleep(10)
-            now = measure_drives(drives)
+            now = measure_drives(machines)
         self._figures.append(
             f"drives from {full} to {now} in {time.monotonic() - began:.0f} s (empty: {self._empty})"
         )
@@ -118,7 +119,7 @@ class EnduranceRun:
             is_last = time.monotonic() + fault.quiet_seconds + fault.seconds > end
             time.sleep(max(0, end - time.monotonic()) if is_last else fault.quiet_seconds)
             self._count_from_metrics()
-            self._journal.note(f"the drives hold {measure_drives(self._cluster.drives)}")
+            self._journal.note(f"the drives hold {measure_drives(self._cluster.machines)}")
             if has_quarantine and time.monotonic() > end - seconds / 2:
                 self._end_quarantine()
                 has_quarantine = False

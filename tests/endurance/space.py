@@ -9,11 +9,13 @@ from typing import NamedTuple
 from storage_node.drive.segments import PREWRITE_SIZE_BYTES, SEGMENT_SIZE_BYTES
 from storage_node.formats.layout import FILES, SEGMENTS, parse_file_name
 from storage_node.interface import SNAPSHOT_ID_SUFFIX
+from tests.bench._watch import tree
+from tests.support.machines import Machine
 from tests.support.stored_shards import shard_keys_of_drive
 
 SLACK_BYTES_PER_DRIVE = 8 << 20
 """Room for the index with its write-ahead log, and for empty directories."""
-CANARY_SHARDS_PER_DRIVE = 30
+CANARY_SHARDS_PER_DRIVE = 10
 """Room for the objects that the canary keeps writing and deleting."""
 
 
@@ -32,10 +34,11 @@ class DriveContents(NamedTuple):
         )
 
 
-def measure_drives(drives: Sequence[Path]) -> DriveContents:
+def measure_drives(machines: Sequence[Machine]) -> DriveContents:
     """Add up the allocated blocks, and list the shards in the directories and in the indexes."""
-    size_bytes, open_segments_bytes, shards = 0, 0, set[tuple[Path, bytes]]()
-    for drive in drives:
+    size_bytes = sum(map(_measure_deleted_open_files, machines))
+    open_segments_bytes, shards = 0, set[tuple[Path, bytes]]()
+    for drive in (drive for machine in machines for drive in machine.drives):
         shards |= {(drive, key) for key in shard_keys_of_drive(drive)}
         for directory, subdirectories, names in os.walk(drive):
             for name in (*subdirectories, *names):
@@ -53,6 +56,18 @@ def measure_drives(drives: Sequence[Path]) -> DriveContents:
                     if not shard.blob.endswith(SNAPSHOT_ID_SUFFIX)
                 }
     return DriveContents(size_bytes, open_segments_bytes, frozenset(shards))
+
+
+def _measure_deleted_open_files(machine: Machine) -> int:
+    """Return the bytes of files that have left the drives' directories, but still take space."""
+    assert machine.process is not None
+    drives, sizes = tuple(f"{drive.resolve()}/" for drive in machine.drives), {}
+    for pid in tree(machine.process.pid):
+        for link in Path(f"/proc/{pid}/fd").glob("*"):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                if os.readlink(link).startswith(drives) and not (status := link.stat()).st_nlink:
+                    sizes[status.st_ino] = status.st_blocks * 512
+    return sum(sizes.values())
 
 
 def describe_leftovers(
