@@ -84,7 +84,7 @@ def inject(fault: Fault, cluster: Cluster, journal: Journal) -> None:
                 time.sleep(seconds / 4)
     ended = time.monotonic()
     journal.faults[-1] = period._replace(ended=ended)
-    journal.count(fault.kind)
+    journal.count(fault.kind.value)
     journal.note(f"{machine.name} is back")
     cluster.await_ok()
     journal.note(f"the state is ok after {time.monotonic() - ended:.0f} s")

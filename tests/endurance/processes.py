@@ -8,6 +8,8 @@ from collections import defaultdict
 from pathlib import Path
 from typing import NamedTuple
 
+from storage_node.drive.reader import OPEN_FILES_MAX
+from storage_node.formats.layout import FILES, SEGMENTS
 from tests.bench._watch import tree
 from tests.endurance.journal import Journal
 from tests.endurance.leaks import MEMORY_TOLERANCE_BYTES, OPEN_FILES_TOLERANCE, Levels
@@ -24,6 +26,9 @@ class Sample(NamedTuple):
     pid: int
     memory_bytes: int
     open_files: int
+    """The descriptors, without those of `cached_files`."""
+    cached_files: int
+    """The open shard files and segments, up to the size of their cache, which fills and empties."""
 
 
 def sample_processes(machine: Machine) -> list[Sample]:
@@ -35,8 +40,15 @@ def sample_processes(machine: Machine) -> list[Sample]:
             continue
         name = status.partition("\n")[0].removeprefix("Name:").strip()
         memory_bytes = 1024 * sum(map(int, _MEMORY_FIELDS.findall(status)))
-        samples.append(Sample(name, pid, memory_bytes, len(files_of_process(pid))))
+        files = files_of_process(pid)
+        cached = sum(_count_cached(files, drive) for drive in machine.drives)
+        samples.append(Sample(name, pid, memory_bytes, len(files) - cached, cached))
     return samples
+
+
+def _count_cached(files: list[str], drive: Path) -> int:
+    directories = tuple(f"{drive.resolve()}/{name}/" for name in (FILES, SEGMENTS))
+    return min(sum(file.startswith(directories) for file in files), OPEN_FILES_MAX)
 
 
 class ProcessSampler(threading.Thread):

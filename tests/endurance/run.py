@@ -172,10 +172,10 @@ class EnduranceRun:
 
     def _describe_load(self) -> list[str]:
         counts, failures = self._journal.counts, self._journal.failures
-        faults = ", ".join(f"{counts[kind]} {kind}s" for kind in FaultKind)
+        faults = ", ".join(f"{kind}: {counts[kind]}" for kind in FaultKind)
         causes = ", ".join(f"{cause}: {count}" for cause, count in failures.most_common())
         return [
-            faults,
+            f"{len(self._journal.faults)} faults ({faults})",
             f"{counts['requests']} requests, {counts['bytes written'] / 2**30:.1f} GiB written,"
             f" {counts['rewinds']} rewinds, {counts['rate-limited requests']} rate-limited,"
             f" {failures.total()} failed" + (f" ({causes})" if causes else ""),

@@ -7,45 +7,48 @@ from pathlib import Path
 from typing import NamedTuple
 
 from storage_node.drive.segments import PREWRITE_SIZE_BYTES, SEGMENT_SIZE_BYTES
-from storage_node.formats.layout import FILES, SEGMENTS, parse_file_name
+from storage_node.formats.layout import FILES, INDEX_NAME, SEGMENTS, parse_file_name
 from storage_node.interface import SNAPSHOT_ID_SUFFIX
 from tests.bench._watch import tree
 from tests.support.machines import Machine
 from tests.support.stored_shards import shard_keys_of_drive
 
-SLACK_BYTES_PER_DRIVE = 8 << 20
-"""Room for the index with its write-ahead log, and for empty directories."""
+SLACK_BYTES_PER_DRIVE = 4 << 20
+"""Room for the index, empty directories and the shards of metadata snapshots."""
+LOG_BYTES_PER_DRIVE_MAX = SEGMENT_SIZE_BYTES + PREWRITE_SIZE_BYTES + (34 << 20)
+"""The sizes at which a drive closes its segment and reuses the write-ahead log of its index."""
 CANARY_SHARDS_PER_DRIVE = 10
 """Room for the objects that the canary keeps writing and deleting."""
 
 
 class DriveContents(NamedTuple):
     size_bytes: int
-    """The allocated blocks, without those of `open_segments_bytes`."""
-    open_segments_bytes: int
-    """The newest segment of each drive, which is compacted only once it is full."""
+    """The allocated blocks, without those of `log_bytes`."""
+    log_bytes: int
+    """Each drive's open segment and its index's write-ahead log. Deletes shrink neither."""
     shards: frozenset[tuple[Path, bytes]]
     """The drive and key of every shard, except those of metadata snapshots."""
 
     def __str__(self) -> str:
         return (
             f"{len(self.shards)} shards and {self.size_bytes / 2**20:.0f} MiB"
-            f" + {self.open_segments_bytes / 2**20:.0f} MiB of open segments"
+            f" + {self.log_bytes / 2**20:.0f} MiB of open logs"
         )
 
 
 def measure_drives(machines: Sequence[Machine]) -> DriveContents:
     """Add up the allocated blocks, and list the shards in the directories and in the indexes."""
     size_bytes = sum(map(_measure_deleted_open_files, machines))
-    open_segments_bytes, shards = 0, set[tuple[Path, bytes]]()
+    log_bytes, shards = 0, set[tuple[Path, bytes]]()
     for drive in (drive for machine in machines for drive in machine.drives):
         shards |= {(drive, key) for key in shard_keys_of_drive(drive)}
         for directory, subdirectories, names in os.walk(drive):
             for name in (*subdirectories, *names):
                 with contextlib.suppress(FileNotFoundError):
                     allocated_bytes = Path(directory, name).stat().st_blocks * 512
-                    if Path(directory) == drive / SEGMENTS and name == max(names):
-                        open_segments_bytes += allocated_bytes
+                    is_open_segment = Path(directory) == drive / SEGMENTS and name == max(names)
+                    if is_open_segment or name == f"{INDEX_NAME}-wal":
+                        log_bytes += allocated_bytes
                     else:
                         size_bytes += allocated_bytes
             if Path(directory).is_relative_to(drive / FILES):
@@ -55,7 +58,7 @@ def measure_drives(machines: Sequence[Machine]) -> DriveContents:
                     for shard in found
                     if not shard.blob.endswith(SNAPSHOT_ID_SUFFIX)
                 }
-    return DriveContents(size_bytes, open_segments_bytes, frozenset(shards))
+    return DriveContents(size_bytes, log_bytes, frozenset(shards))
 
 
 def _measure_deleted_open_files(machine: Machine) -> int:
@@ -83,7 +86,7 @@ def describe_leftovers(
     if (
         len(now.shards) > len(empty.shards) + drives * CANARY_SHARDS_PER_DRIVE
         or now.size_bytes > empty.size_bytes + drives * SLACK_BYTES_PER_DRIVE
-        or now.open_segments_bytes > drives * (SEGMENT_SIZE_BYTES + PREWRITE_SIZE_BYTES)
+        or now.log_bytes > drives * LOG_BYTES_PER_DRIVE_MAX
     ):
         return f"the drives hold {now}, but held {empty} when the cluster was empty"
     return ""
