@@ -211,7 +211,11 @@ class RewindingClient(MixedClient):
                 writes.enter_context(self.writing(location, old.current))
                 for state, _ in old.unknown:
                     self.keys[location].record_unknown(state, began)
-            self._admin("rewind", setup.REWOUND.name, "--to", snapshot)
+            try:
+                self._admin("rewind", setup.REWOUND.name, "--to", snapshot)
+            except RequestFailed:
+                self._admin("rewind", setup.REWOUND.name)  # waits for a rewind that continues
+                raise
         self.journal.count("rewinds")
         for location in list(self.keys):
             with contextlib.suppress(RequestFailed):

@@ -2,6 +2,7 @@
 
 import json
 import math
+import time
 from typing import Any, NamedTuple
 
 import httpx
@@ -87,10 +88,21 @@ class Cluster:
             raise AdminFailed(f"ostraka admin {' '.join(words)}: {done.stderr}{done.stdout}")
         return json.loads(done.stdout)
 
-    def await_ok(self) -> None:
-        """Wait until every machine reports the state `ok`. Only the main thread may call this."""
+    def await_ok(self) -> list[str]:
+        """Wait until every machine reports `ok`, and return the problem codes seen until then.
+
+        Only the main thread may call this.
+        """
+        codes: dict[str, None] = {}
+        deadline = time.monotonic() + RECOVERY_SECONDS
         for machine in self.machines:
-            _await_ok(HealthOracle.of_machine(machine, self.credentials))
+            oracle = HealthOracle.of_machine(machine, self.credentials)
+            while isinstance(health := oracle.read_health(), str) or health.state is not State.OK:
+                assert time.monotonic() < deadline, f"the state does not become ok: {health}"
+                if not isinstance(health, str):
+                    codes |= dict.fromkeys(problem.code for problem in health.problems)
+                time.sleep(2)
+        return list(codes)
 
     def create_buckets(self) -> None:
         s3 = self.first.client(self.credentials)
@@ -162,17 +174,6 @@ def read_metrics(machine: Machine) -> dict[str, float]:
         for sample in family.samples:
             totals[sample.name] = totals.get(sample.name, 0) + sample.value
     return totals
-
-
-def _await_ok(oracle: HealthOracle) -> None:
-    def is_ok() -> bool:
-        health = oracle.read_health()
-        return not isinstance(health, str) and health.state is State.OK
-
-    try:
-        eventually(is_ok, RECOVERY_SECONDS)
-    except AssertionError:
-        raise AssertionError(f"the state does not become ok: {oracle.read_health()}") from None
 
 
 def _list_some_versions(s3: Any, bucket: str) -> list[dict[str, str]]:

@@ -44,11 +44,15 @@ _SECONDS = {
 
 
 def plan_faults(seed: int) -> Iterator[Fault]:
-    """Yield rounds with one fault of each kind. The first machine is never killed or restarted."""
+    """Yield rounds with one fault of each kind.
+
+    The first machine is only slowed. Its processes thus live for the whole run, and its keeper takes
+    over the background jobs of the others and keeps them.
+    """
     chance = random.Random(seed)
     while True:
         for kind in chance.sample(list(FaultKind), len(FaultKind)):
-            lowest_index = 1 if kind in (FaultKind.KILL, FaultKind.RESTART) else 0
+            lowest_index = 0 if kind is FaultKind.SLOWDOWN else 1
             yield Fault(
                 kind,
                 chance.randint(lowest_index, 2),
@@ -86,8 +90,10 @@ def inject(fault: Fault, cluster: Cluster, journal: Journal) -> None:
     journal.faults[-1] = period._replace(ended=ended)
     journal.count(fault.kind.value)
     journal.note(f"{machine.name} is back")
-    cluster.await_ok()
-    journal.note(f"the state is ok after {time.monotonic() - ended:.0f} s")
+    codes = cluster.await_ok()
+    journal.note(
+        f"the state is ok after {time.monotonic() - ended:.0f} s, and had reported {codes}"
+    )
 
 
 def check_internal_errors(machine: Machine, journal: Journal) -> None:

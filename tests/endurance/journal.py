@@ -1,5 +1,6 @@
 """Collects the counts, failed requests and problems of all threads, and writes the timeline."""
 
+import os
 import threading
 import time
 from collections import Counter
@@ -42,4 +43,5 @@ class Journal:
         if is_excused(request, self.faults):
             self.note(text)
         else:
-            self.report_problem(f"no fault explains {text}")
+            load = os.getloadavg()[0]  # an overloaded host starves all machines at once
+            self.report_problem(f"no fault explains {text} (load average {load:.0f})")

@@ -144,11 +144,11 @@ class EnduranceRun:
 
     def _count_from_metrics(self) -> None:
         """Count the features that the metrics show at work, which clients cannot observe."""
-        metrics = read_metrics(self._cluster.first)
-        for name, metric in _REQUIRED_METRICS.items():
-            self._journal.count(name, metrics.get(metric, 0) > 0)
-        if metrics.get("ostraka_history_expiry_stalled_seconds", 0) > OVERDUE_SECONDS:
-            self._journal.report_problem("the expiry of history has stalled")
+        for metrics in map(read_metrics, self._cluster.machines):
+            for name, metric in _REQUIRED_METRICS.items():
+                self._journal.count(name, metrics.get(metric, 0) > 0)
+            if metrics.get("ostraka_history_expiry_stalled_seconds", 0) > OVERDUE_SECONDS:
+                self._journal.report_problem("the expiry of history has stalled")
 
     def _check_overdue_data(self) -> None:
         """Report objects and uploads that should have expired by now."""

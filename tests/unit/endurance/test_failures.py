@@ -45,10 +45,10 @@ def test_tracebacks_and_panics_are_found() -> None:
     assert find_crashes(lines) == [2, 4]
 
 
-def test_the_schedule_follows_the_seed_and_never_restarts_the_first_machine() -> None:
+def test_the_schedule_follows_the_seed_and_only_slows_the_first_machine() -> None:
     faults = list(islice(plan_faults(1), 100))
     assert faults == list(islice(plan_faults(1), 100)) != list(islice(plan_faults(2), 100))
     assert {fault.kind for fault in faults[:4]} == set(FaultKind)
     of_first = {fault.kind for fault in faults if fault.machine_index == 0}
-    assert of_first == {FaultKind.SLOWDOWN, FaultKind.FREEZE}
+    assert of_first == {FaultKind.SLOWDOWN}
     assert min(fault.quiet_seconds for fault in faults) > RECENT_SECONDS
