@@ -1,6 +1,7 @@
 """The phases of an endurance run: load with faults, the final read, and the deletion of all data."""
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -83,10 +84,12 @@ class EnduranceRun:
     def read_everything(self) -> None:
         self._cluster.admin("limit", "clear", "bucket", setup.LIMITED.name)
         self._cluster.await_ok()
-        counts = [
-            sum(client.verify_all(machine) for client in self._clients)
-            for machine in self._cluster.machines
-        ]
+        counts = []
+        with ThreadPoolExecutor(len(self._clients)) as pool:
+            for machine in self._cluster.machines:
+                reads = [pool.submit(client.verify_all, machine) for client in self._clients]
+                counts.append(sum(read.result() for read in reads))
+                self._journal.note(f"{counts[-1]} objects were read through {machine.name}")
         self._figures.append(
             f"{min(counts)} objects read back through each gateway,"
             f" {self._journal.counts['mismatches']} lost or wrong"
