@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import signal
+import time
 from collections.abc import Awaitable, Callable, Sequence
 
 from ops.errors import OperationFailed
@@ -10,12 +11,18 @@ from ops.processes.event_loop import run_event_loop
 from ops.processes.heartbeats import Heartbeat
 from ops.processes.output import print_error
 from ops.processes.systemd import READY, notify
+from placement.runtime.clock import call_at_tick
 from placement.runtime.descriptors import raise_descriptor_limit
 from placement.runtime.malloc import HeapTrimmer, tune_allocator
 
 GC_THRESHOLD = 100_000
 """Allocations between collections of the youngest generation. Requests create hardly any cycles,
 and Python's default of 700 adds more than 10% to the cost of a request."""
+COLLECTION_INTERVAL_SECONDS = 60.0
+"""The time between full collections. Failed requests and closed connections do leave cycles, which
+are few objects but hold large buffers, so `GC_THRESHOLD` alone would keep them for hours or for good."""
+COLLECTION_CPU_FRACTION_MAX = 0.001
+"""A process with many objects collects less often, to stay within this fraction of a core."""
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 Main = Callable[[asyncio.Event, Callable[[], None]], Awaitable[None]]
@@ -80,8 +87,16 @@ def run_cluster_process(role: str, main: Main, heartbeat: Heartbeat | None = Non
 
 
 def _trim_heap_and_freeze_gc() -> None:
-    """Start trimming the heap, and exclude the objects created so far from garbage collection."""
+    """Start trimming the heap and collecting cycles, except among the objects created so far."""
     if (heap := HeapTrimmer.for_process()) is not None:
         heap.watch()
     gc.collect()
     gc.freeze()
+    call_at_tick(COLLECTION_INTERVAL_SECONDS, _collect_cycles)
+
+
+def _collect_cycles() -> None:
+    began = time.thread_time()
+    gc.collect()
+    pause_seconds = (time.thread_time() - began) / COLLECTION_CPU_FRACTION_MAX
+    call_at_tick(max(COLLECTION_INTERVAL_SECONDS, pause_seconds), _collect_cycles)
