@@ -20,7 +20,7 @@ GC_THRESHOLD = 100_000
 and Python's default of 700 adds more than 10% to the cost of a request."""
 COLLECTION_INTERVAL_SECONDS = 60.0
 """The time between full collections. Failed requests and closed connections do leave cycles, which
-are few objects but hold large buffers, so `GC_THRESHOLD` alone would keep them for hours or for good."""
+are few objects but hold large buffers, so `GC_THRESHOLD` alone would keep them for hours or longer."""
 COLLECTION_CPU_FRACTION_MAX = 0.001
 """A process with many objects collects less often, to stay within this fraction of a core."""
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)

@@ -22,7 +22,7 @@ from tests.support.machines import killed_at_the_end, new_machines
 from tests.support.programs import find_program
 
 MINUTES_MIN = 2
-PROBLEMS_SHOWN_MAX = 20
+PRINTED_PROBLEMS_MAX = 20
 
 
 def print_progress(journal: Journal, output: TextIO, finished: threading.Event) -> None:
@@ -79,7 +79,7 @@ def main() -> int:
     finally:
         finished.set()
         progress.join()
-    for problem in journal.problems[:PROBLEMS_SHOWN_MAX]:
+    for problem in journal.problems[:PRINTED_PROBLEMS_MAX]:
         print(f"problem: {problem}")
     if journal.problems:
         figures.append(f"{len(journal.problems)} problems, see {folder}")

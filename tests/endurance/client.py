@@ -1,4 +1,4 @@
-"""What all clients share: requests to a random gateway, and their comparison with the model."""
+"""Sends a client's requests to random gateways, and compares the responses with the model."""
 
 import contextlib
 import random

@@ -60,7 +60,7 @@ class Content(NamedTuple):
 
 
 State = Content | None
-"""What a key holds. None means that the key has no object."""
+"""The content of a key's object, or None if the key has no object."""
 
 
 @dataclass
