@@ -10,14 +10,14 @@ import json
 import re
 import sys
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum
 from pathlib import Path
 from typing import Any, get_args
 from unittest.mock import MagicMock
 
 import typer
-import yaml
+import yaml  # type: ignore[import-untyped]
 
 ROOT = Path(sys.argv[1])
 PACKAGES = ("placement", "storage_node", "gateway", "ops")
@@ -240,7 +240,7 @@ def add_codes() -> None:
     add_admin_codes(nodes)
 
 
-def add_admin_codes(nodes: list[ast.AST]) -> None:
+def add_admin_codes(nodes: Sequence[ast.AST]) -> None:
     """Add each literal that is passed as a `code` or a `reason`."""
     signatures = find_signatures(nodes)
     for call in (node for node in nodes if isinstance(node, ast.Call)):

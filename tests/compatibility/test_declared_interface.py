@@ -3,7 +3,7 @@
 import runpy
 
 import pytest
-import yaml
+import yaml  # type: ignore[import-untyped]
 
 from tests.compatibility.checkout import Checkout
 from tests.compatibility.comparison import assert_compatible, assert_plausible, find_breaks
