@@ -392,23 +392,26 @@ class Buckets:
         requester: str,
     ) -> BucketEntry:
         attempts = self._transactions.attempts(BucketBusy(name))
-        while await attempts.next():
-            entry = await read()
-            record = msgspec.structs.replace(
-                change(entry.record), settings_revision=entry.record.settings_revision + 1
-            )
-            assert record.bucket_id == entry.record.bucket_id
-            now_us = self._clock.now_ns() // 1000
-            record, recorded = record_setting_change(entry.record, record, requester, now_us)
-            puts = (*bucket_record_writes(name, record), *recorded)
-            applied = await self._transactions.run(Txn((entry.unchanged,), puts))
-            # Reading again fills the cache and resolves an unknown outcome: an equal record counts
-            # as success, whoever wrote it. Access is not checked again, because the change may have
-            # revoked it.
-            (found,) = await self._metastore.get_many([entry.key])
-            current = self.cache_entry(name, found)
-            if applied.succeeded or (not applied.certain and current.record == record):
-                return current
+        with self._transactions.key_locks.for_key(keys.bucket(name)) as lock:
+            while await attempts.next():
+                if attempts.number:
+                    await lock.wait()
+                entry = await read()
+                record = msgspec.structs.replace(
+                    change(entry.record), settings_revision=entry.record.settings_revision + 1
+                )
+                assert record.bucket_id == entry.record.bucket_id
+                now_us = self._clock.now_ns() // 1000
+                record, recorded = record_setting_change(entry.record, record, requester, now_us)
+                puts = (*bucket_record_writes(name, record), *recorded)
+                applied = await self._transactions.run(Txn((entry.unchanged,), puts))
+                # Reading again fills the cache and resolves an unknown outcome: an equal record counts
+                # as success, whoever wrote it. Access is not checked again, because the change may have
+                # revoked it.
+                (found,) = await self._metastore.get_many([entry.key])
+                current = self.cache_entry(name, found)
+                if applied.succeeded or (not applied.certain and current.record == record):
+                    return current
 
     def _abort_upload_writes(self, upload: KeyValue) -> tuple[Operation, ...]:
         record = decode(UploadRecord, upload.value)

@@ -2,6 +2,7 @@
 
 import asyncio
 
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -18,7 +19,7 @@ from gateway.metadata.errors import (
     NotBucketOwner,
 )
 from gateway.metadata.identities.records import IamRecord
-from gateway.metadata.records import GarbageRecord, UploadRecord, decode, encode
+from gateway.metadata.records import BucketRecord, GarbageRecord, UploadRecord, decode, encode
 from gateway.s3.message import Principal
 from placement.errors import OutcomeUnknown
 from placement.ids import UploadId
@@ -277,3 +278,27 @@ def test_object_listing_pages_are_contiguous(
         assert seen == sorted(expected)
 
     asyncio.run(main())
+
+
+async def test_many_concurrent_changes_of_one_bucket_all_succeed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Only one change wins each race, and pauses do not separate them if the metastore is slow."""
+    rig, count = Rig(), 50
+    await rig.ready()
+
+    commit = rig.faulty.txn
+
+    async def commit_slowly(txn: Txn) -> TxnResult:
+        for _ in range(20):
+            await asyncio.sleep(0)
+        return await commit(txn)
+
+    monkeypatch.setattr(rig.faulty, "txn", commit_slowly)
+
+    def add_tag(record: BucketRecord) -> BucketRecord:
+        return msgspec.structs.replace(record, tags=(*record.tags, (str(len(record.tags)), "")))
+
+    buckets = rig.metadata.buckets
+    await asyncio.gather(*(buckets.change("bucket", OWNER, add_tag) for _ in range(count)))
+    assert len((await buckets.read_unchecked("bucket")).record.tags) == count
