@@ -4,11 +4,13 @@ The cluster has its own network, mount, PID, IPC, UTS and cgroup namespaces and 
 outside. Its cgroups are children of the caller's, so the caller's limits apply to it.
 """
 
+import errno
 import os
 import shutil
 import signal
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 from tests.kube.images import OfflineBuilder
@@ -125,7 +127,18 @@ def _kill() -> None:
         eventually(lambda: not Path(f"/proc/{pid}").exists(), 120, "the cluster did not stop")
     for cgroup in _cgroups():
         for directory, _, _ in os.walk(cgroup, topdown=False):
-            Path(directory).rmdir()
+            # `unshare` is outside the PID namespace, and exits only after the first process.
+            eventually(partial(_try_remove_cgroup, directory), 60, f"{directory} is still in use")
+
+
+def _try_remove_cgroup(directory: str) -> bool:
+    try:
+        Path(directory).rmdir()
+    except OSError as error:
+        if error.errno != errno.EBUSY:
+            raise
+        return False
+    return True
 
 
 def _delete_state() -> None:
