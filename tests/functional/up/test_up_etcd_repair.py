@@ -108,7 +108,9 @@ def test_a_member_with_a_flipped_key_never_serves_and_is_replaced(cluster, machi
     assert len(list((victim.state / "etcd").glob("removed-*"))) == 1
     assert_overwrites_last(machines)
     cluster.objects.check([victim])
-    assert "stacktrace" not in machines[0].output[marks[0] :] + machines[1].output[marks[1] :]
+    lines = (machines[0].output[marks[0] :] + machines[1].output[marks[1] :]).splitlines()
+    # etcd also logs an error for a read that was running when the kill ended its client.
+    assert [each for each in lines if "stacktrace" in each and "context canceled" not in each] == []
     assert "failed to update storage version" not in victim.output
 
 
