@@ -255,7 +255,7 @@ def add_admin_codes(nodes: Sequence[ast.AST]) -> None:
                     add(ADMIN_CODES, code)
 
 
-def find_signatures(nodes: list[ast.AST]) -> dict[str, list[ast.arguments]]:
+def find_signatures(nodes: Sequence[ast.AST]) -> dict[str, list[ast.arguments]]:
     """Return the parameters of all functions and constructors, including inherited ones, by name."""
     signatures = defaultdict(list)
     bases: dict[str, list[str]] = {}

@@ -25,7 +25,7 @@ ROUTES = [route for router in ROUTERS for route in router.routes]
 
 def send(method, path, content=b"", *, signed=True):
     """Send one request to an admin application whose backend knows only root."""
-    root = SimpleNamespace(secret="secret", principal=SimpleNamespace(is_root=True))
+    root = SimpleNamespace(secret="secret", principal=SimpleNamespace(is_root=True, arn="root"))
     metadata = SimpleNamespace(identity=AsyncMock(return_value=root))
     gate = BackendReadinessGate()
     gate.backend = cast(
