@@ -526,6 +526,8 @@ def encode(record: Record) -> bytes:
     """Encode a record for storage: a version byte, then MessagePack."""
     if type(record) is ObjectRecord:
         is_newest = bool(record.compression or record.saved_bytes or record.is_appended)
+        if record.parts and not is_newest:
+            is_newest = any(part.compression for part in record.parts)
     elif type(record) is UnreadableRecord:
         return record.stored
     elif type(record) is PartRecord:

@@ -288,6 +288,12 @@ def test_a_plain_object_is_small() -> None:
     assert len(encode(OBJECT)) < 250
 
 
+def test_compressed_parts_need_the_newest_version_even_if_they_save_nothing() -> None:
+    part = PartRef(number=1, data=REF, compression=records.BlobCompression(frame_size_bytes=64))
+    record = msgspec.structs.replace(OBJECT, data=None, parts=(part,))
+    assert encode(record)[0] == ObjectRecord.NEWEST_VERSION
+
+
 def test_newer_or_foreign_record_is_rejected() -> None:
     data = encode(OBJECT)
     for foreign in (
