@@ -18,6 +18,10 @@ _IAM_ARN: Final = re.compile(
     r"arn:aws[a-z-]*:(iam|sts)::([A-Za-z0-9_+=,.@-]*):"
     r"(root|(?:user|role|assumed-role|federated-user)/[^*?\s]{1,512})"
 )
+_MATCHABLE_ARN_PATTERN: Final = re.compile(
+    r"arn:[^:]*:(?:iam::[^:]*:(?:root|(?:user|role)/.*)|sts::[^:]*:(?:assumed-role|federated-user)/.*)"
+)
+"""An ARN whose kind of principal belongs to its service. Any other matches nobody."""
 _UNIQUE_ID: Final = re.compile(
     r"AIDA[A-Z0-9]{12,124}|AROA[A-Z0-9]{12,124}(?::[A-Za-z0-9_+=,.@-]{2,64})?"
 )
@@ -175,11 +179,12 @@ def read_principals(value: object, *, negated: bool) -> Principals:
 
 
 def reject_malformed_principals(principals: Principals) -> None:
-    """Raise MalformedPolicy if the name of a service or identity provider is malformed.
+    """Raise MalformedPolicy if an ARN or the name of a service or identity provider is malformed.
 
     Use this only on new policies. Stored policies must keep their meaning.
     """
     for kind, names, pattern in (
+        ("AWS", principals.arns, _MATCHABLE_ARN_PATTERN),
         ("Service", principals.services, _SERVICE_PATTERN),
         ("Federated", principals.federated, _PROVIDER_PATTERN),
     ):

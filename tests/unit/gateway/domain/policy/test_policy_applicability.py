@@ -120,13 +120,16 @@ def test_condition_keys_must_apply_to_every_action(action: Any, key: str, fits: 
         ({"Service": ["delivery.logs.amazonaws.com", "cloudtrail.amazonaws.com"]}, True),
         ({"Federated": "cognito-identity.amazonaws.com"}, True),
         ({"Federated": "arn:aws:iam::111122223333:oidc-provider/idp.example.com/realm"}, True),
+        ({"AWS": "arn:aws:sts::111122223333:assumed-role/reader/session"}, True),
+        ({"AWS": "arn:aws:iam::111122223333:assumed-role/reader/session"}, False),
+        ({"AWS": "arn:aws:sts::111122223333:role/reader"}, False),
         ({"Service": "logging"}, False),
         ({"Service": "*"}, False),
         ({"Federated": "realm"}, False),
         ({"Federated": "arn:aws:iam::1:oidc-provider/x"}, False),
     ],
 )
-def test_service_and_federated_principal_names_are_validated(principal: Any, valid: bool) -> None:
+def test_principal_names_are_validated(principal: Any, valid: bool) -> None:
     policy = policy_of(Action="s3:GetObject", Resource=OBJECTS, Principal=principal)
     if valid:
         reject_inapplicable_statements(policy)
