@@ -38,7 +38,7 @@ from gateway.domain.transitions import (
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import is_unreplicated
 from gateway.metadata.entries import BucketEntry, ObjectEntry, decode_object_entry
-from gateway.metadata.errors import GarbageBacklogged, MetadataError
+from gateway.metadata.errors import GarbageBacklogged, MetadataError, NoSuchBucket
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.objects import event_queue, version_txns, versions
 from gateway.metadata.objects.event_queue import queue_event
@@ -145,6 +145,8 @@ class Lifecycle:
                         continue
                     async for _ in self._apply_bucket_rules(kv.key[len(keys.BUCKETS) :].decode()):
                         yield
+                except NoSuchBucket:
+                    continue  # it was deleted during the pass
                 except (MetadataError, RecordError) as error:
                     log.warning("%s: %s", kv.key, error)
                 except MetastoreUnavailable:

@@ -18,7 +18,15 @@ from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.repair.scheme_change import ObjectReencoder
 from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
-from placement.metastore.interface import KeyValue, Put, Range, RangeResult, Txn, TxnResult
+from placement.metastore.interface import (
+    DeleteRange,
+    KeyValue,
+    Put,
+    Range,
+    RangeResult,
+    Txn,
+    TxnResult,
+)
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 from tests.support.doubles.replicated_bucket import RULE, ReplicatedBucket
 
@@ -46,6 +54,26 @@ async def _tag(rig: Rig, key: str, tags: Tags) -> None:
     assert current is not None
     changed = msgspec.structs.replace(current.record, tags=tags)
     assert await rig.metadata.versions.update(entry, current, changed)
+
+
+async def test_a_bucket_that_is_deleted_during_a_pass_logs_no_warning(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    rig = Rig()
+    await rig.ready("one")
+    await rig.metadata.change_bucket(
+        "one", OWNER, lambda record: msgspec.structs.replace(record, lifecycle=RULES)
+    )
+    read = rig.metadata.buckets.read_unchecked
+
+    async def delete_and_read(name: str) -> Any:
+        await rig.memory.txn(Txn((), (DeleteRange(keys.bucket(name)),)))
+        return await read(name)
+
+    monkeypatch.setattr(rig.metadata.buckets, "read_unchecked", delete_and_read)
+    job = _make_job(rig)
+    await _run_pass(job)
+    assert (job.progress.passes, caplog.messages) == (1, [])
 
 
 async def test_damaged_record_blocks_neither_its_bucket_nor_the_next(
