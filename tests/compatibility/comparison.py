@@ -1,8 +1,9 @@
 """Compares the public interfaces of two releases.
 
 An interface has items of several kinds, such as options and routes. An item *offers* what programs
-can rely on, such as a choice or a default. It *demands* what programs must supply or handle, such
-as a required field or the type of a result. A release may add items and offers, and drop demands.
+can rely on, such as a choice or a default. It *requires* what programs must supply or handle, such
+as a field of a request or the type of a result. A release may add items and offers, and drop
+requirements.
 """
 
 from collections.abc import Iterable, Mapping
@@ -12,7 +13,7 @@ from typing import TypedDict
 
 class Item(TypedDict):
     offers: list[str]
-    demands: list[str]
+    requirements: list[str]
 
 
 Interface = dict[str, dict[str, Item]]
@@ -32,7 +33,8 @@ def find_breaks(old: Interface, new: Interface, harmless: Iterable[str] = ()) ->
             else:
                 changes = [f"lost {each}" for each in {*before["offers"]} - {*after["offers"]}]
                 changes += [
-                    f"demands {each}" for each in {*after["demands"]} - {*before["demands"]}
+                    f"requires {each}"
+                    for each in {*after["requirements"]} - {*before["requirements"]}
                 ]
             breaks += [f"{kind}: {name} {change}" for change in changes]
     patterns = [pattern.replace("[", "[[]") for pattern in harmless]

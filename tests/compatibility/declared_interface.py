@@ -33,10 +33,10 @@ FUNCTION = ast.FunctionDef | ast.AsyncFunctionDef
 INTERFACE: dict[str, dict[str, dict[str, list[str]]]] = defaultdict(dict)
 
 
-def add(kind: str, name: str, offers: Iterable[str] = (), demands: Iterable[str] = ()) -> None:
-    item = INTERFACE[kind].setdefault(name, {"offers": [], "demands": []})
+def add(kind: str, name: str, offers: Iterable[str] = (), requirements: Iterable[str] = ()) -> None:
+    item = INTERFACE[kind].setdefault(name, {"offers": [], "requirements": []})
     item["offers"] += offers
-    item["demands"] += demands
+    item["requirements"] += requirements
 
 
 def has_module(name: str) -> bool:
@@ -73,7 +73,7 @@ def add_command(name: str, command: Any) -> None:
         else:
             labels = [*parameter.opts, *parameter.secondary_opts]
         if parameter.required:
-            add("commands", name, demands=[labels[0]])
+            add("commands", name, requirements=[labels[0]])
         for label in labels:
             add("options", f"{name} {label}", *describe_parameter(parameter))
         if parameter.envvar:
@@ -90,15 +90,15 @@ def describe_parameter(parameter: Any) -> tuple[list[str], list[str]]:
     if parameter.multiple or parameter.nargs == -1:
         offers.append("repeatable")
     limits = parameter.type_descriptor.parameter_info
-    demands = [f"{end} {getattr(limits, end)}" for end in ("min", "max")]
-    demands = [demand for demand in demands if not demand.endswith("None")]
+    requirements = [f"{end} {getattr(limits, end)}" for end in ("min", "max")]
+    requirements = [each for each in requirements if not each.endswith("None")]
     for kind in (annotation, *get_args(annotation)):
         if isinstance(kind, type) and issubclass(kind, Enum):
             offers += [f"choice {member.value}" for member in kind]
-            demands.append("one of the choices")
+            requirements.append("one of the choices")
         elif kind in (int, float) and limits.parser is None:
-            demands += ["a number", "an integer"] if kind is int else ["a number"]
-    return offers, demands
+            requirements += ["a number", "an integer"] if kind is int else ["a number"]
+    return offers, requirements
 
 
 def add_variables() -> None:
@@ -144,16 +144,18 @@ def add_input(kind: str, name: str, root: Schema, document: Schema) -> None:
             offers.append("type integer")
         if schema.get("default") is not None:
             offers.append(f"default {schema['default']}")
-        demands = [f"{key} {schema[key]}" for key in RESTRICTIONS if key in schema]
-        demands += [f"field {field}" for field in schema.get("required", ())]
-        demands += [f"restricted {key}" for key in ("type", "enum", "items") if schema.get(key)]
+        requirements = [f"{key} {schema[key]}" for key in RESTRICTIONS if key in schema]
+        requirements += [f"field {field}" for field in schema.get("required", ())]
+        requirements += [
+            f"restricted {key}" for key in ("type", "enum", "items") if schema.get(key)
+        ]
         if schema.get("additionalProperties", True) is not True:
-            demands.append("restricted fields")
-        add(kind, path, offers, demands)
+            requirements.append("restricted fields")
+        add(kind, path, offers, requirements)
 
 
 def add_output(kind: str, name: str, root: Schema, document: Schema) -> None:
-    """Add what a schema promises. Clients must handle each type, so a new type is a demand."""
+    """Add what a schema promises. Clients must handle each type, so a new type is a requirement."""
     for path, schema in walk_schema(name, root, document):
         add(kind, path, [f"value {each}" for each in schema.get("enum", ())], list_types(schema))
 
@@ -171,9 +173,9 @@ def add_routes() -> None:
             if parameter["in"] != "path":
                 name = f"{route} ?{parameter['name']}"
                 add_input("request fields", name, parameter["schema"], document)
-                add("routes", route, demands=[name] if parameter["required"] else [])
+                add("routes", route, requirements=[name] if parameter["required"] else [])
         if body := operation.get("requestBody"):
-            add("routes", route, demands=["body"] if body.get("required") else [])
+            add("routes", route, requirements=["body"] if body.get("required") else [])
             schema = body["content"]["application/json"]["schema"]
             add_input("request fields", f"{route} body", schema, document)
     for route, operation in list_operations(published):
@@ -206,7 +208,7 @@ def add_metrics() -> None:
     module = "ops.reference.metrics"
     for family in find(f"{module}:iter_metric_families", f"{module}:families")():
         labels = [f"label {label}" for label in family.labels]
-        # A new label is a demand, because it splits the series that a query expects.
+        # A new label is a requirement, because it splits the series that a query expects.
         add("metrics", family.name, [family.kind, *labels, *family.samples], labels)
 
 

@@ -24,7 +24,7 @@ MOMENTARY = (
     "*findings[]*",
     "*.last_error_seconds lost number",
 )
-"""What a store shows only while a job is running or something is wrong. The schema covers it."""
+"""These fields appear only while a job is running or something is wrong. The schema covers them."""
 BACKGROUND_SECONDS = 20
 """How long an earlier release runs after it is filled, so that its background jobs report."""
 

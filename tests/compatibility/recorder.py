@@ -67,7 +67,7 @@ class Recorder:
     """The commands and routes that have been recorded, named as in the declared interface."""
 
     def offer(self, kind: str, name: str, offer: str) -> None:
-        offers = self.interface[kind].setdefault(name, {"offers": [], "demands": []})["offers"]
+        offers = self.interface[kind].setdefault(name, {"offers": [], "requirements": []})["offers"]
         if offer not in offers:
             offers.append(offer)
 
@@ -170,8 +170,8 @@ class Recorder:
                 name = f"{process} {sample.name}"
                 self.offer("exported metrics", name, family.type)
                 for label, value in sample.labels.items():
-                    shown = "*" if label in VARYING_LABELS else value
-                    self.offer("exported metrics", name, f"{label}={shown}")
+                    recorded = "*" if label in VARYING_LABELS else value
+                    self.offer("exported metrics", name, f"{label}={recorded}")
 
     def read_access_log(self, path: Path, marker: str) -> None:
         """Record each field of the lines that contain `marker`, without the values that vary."""

@@ -63,7 +63,7 @@ READS = """
 /health/live /health/ready /health/cluster doctor drives history accounts kms-keys buckets
 buckets/{photos} bucket-sizes?buckets=photos buckets/{photos}/quota accounts/{shop}/quota settings
 storage-classes schemes?scheme=2%2B2 bucket-schemes/{photos} destinations remotes lost-objects
-object-shards?bucket=photos&key=large request-counts?watcher=tour
+object-shards?bucket=photos&key=large request-counts?watcher=tour usage
 """
 
 

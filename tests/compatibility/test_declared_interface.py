@@ -78,7 +78,7 @@ RENAMES = [
     ("ops/admin/api/diagnostics.py", "slower_ms", "slow_ms", "requests ?slower_ms is gone"),
     ("ops/admin/drives/models.py", "no_mount:", "unmounted:", "changes body.no_mount is gone"),
     ("ops/admin/status.py", 'name="duties"', 'name="jobs"', "status response.duties is gone"),
-    ("ops/admin/status.py", "epoch: int", "epoch: str", "response.epoch demands type string"),
+    ("ops/admin/status.py", "epoch: int", "epoch: str", "response.epoch requires type string"),
     ("gateway/iam/users.py", '"CreateUser"', '"AddUser"', "IAM operations: CreateUser is gone"),
     ("gateway/operations/buckets/ownership.py", '"GetBucketOw', '"GetOw', "S3 operations: GetB"),
     ("gateway/minio_admin/service.py", '"add-user"', '"new-user"', "PUT add-user is gone"),
@@ -90,7 +90,7 @@ RENAMES = [
     ("ops/admin/api/auth.py", '"not_root"', '"no_root"', "codes: not_root is gone"),
     ("helm/ostraka/values.yaml", "anyRegion:", "regions:", "values: values.anyRegion is gone"),
     ("helm/ostraka/values.schema.json", '"anyRegion"', '"any"', "schema: values.anyRegion is gone"),
-    ("helm/ostraka/values.schema.json", '"minimum": 1', '"minimum": 2', "demands minimum 2"),
+    ("helm/ostraka/values.schema.json", '"minimum": 1', '"minimum": 2', "requires minimum 2"),
 ]
 """A file, a text in it, its replacement, and words of the break that must then be reported."""
 

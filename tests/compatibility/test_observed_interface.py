@@ -78,13 +78,15 @@ NOT_RUN = {
     "ostraka admin rebuild cluster",
 }
 """The commands that need a store in a special state, so that their JSON is not compared."""
+SCHEMA_ROUTE = "GET /api/v1/openapi.json"
+"""Its content is compared as the declared interface."""
 
 
 def test_every_route_and_json_command_of_the_last_release_is_observed(observe, release):
     declared = release(LAST_RELEASE).declared
     commands = {name for name in declared["commands"] if f"{name} --json" in declared["options"]}
     exercised = {name for each in DEPLOYMENTS for name in observe(each, LAST_RELEASE).exercised}
-    assert (commands | declared["routes"].keys()) - exercised == NOT_RUN
+    assert (commands | declared["routes"].keys()) - exercised == {*NOT_RUN, SCHEMA_ROUTE}
 
 
 RENAMES = [
