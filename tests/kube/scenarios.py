@@ -30,11 +30,12 @@ from tests.kube.release import (
     is_ready,
     is_terminating,
 )
+from tests.support.releases import LAST_RELEASE, RELEASES
 from tests.support.waiting import eventually
 
 RETRY_SECONDS = 300
 NOTHING, CURRENT = "nothing", "current"
-LAST_RELEASE, OLDER_RELEASE = "3b6c4af5", "5d71307a"
+OLDER_RELEASE = RELEASES[-2]
 
 
 @dataclass(frozen=True)

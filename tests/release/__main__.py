@@ -14,7 +14,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.release.results import Attempt, format_table, has_passed, judge_output, keep_result
+from tests.release.results import Attempt, evaluate_output, format_table, has_passed, keep_result
 from tests.release.steps import SET_UP, STEPS, Step
 from tests.support.programs import search_path
 from tests.tools.cache import CACHE
@@ -58,7 +58,7 @@ class ReleaseDirectory:
 
     def run_step(self, step: Step) -> Attempt:
         began = time.monotonic()
-        passed, summary = judge_output(step, *self._run(step.name, step.command))
+        passed, summary = evaluate_output(step, *self._run(step.name, step.command))
         seconds = time.monotonic() - began
         return Attempt(step.name, self.commit, self.commit, passed, seconds, summary)
 

@@ -41,7 +41,7 @@ def keep_result(attempts: Sequence[Attempt], step: str, history: Sequence[str]) 
     return attempt._replace(commit=history[0])
 
 
-def judge_output(step: Step, exit_code: int, output: str) -> tuple[bool, str]:
+def evaluate_output(step: Step, exit_code: int, output: str) -> tuple[bool, str]:
     """Return whether a step has passed, and a summary of its output."""
     if step.incomplete_pattern and (gap := re.search(f".*({step.incomplete_pattern}).*", output)):
         return False, gap[0]

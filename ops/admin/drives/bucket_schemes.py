@@ -40,7 +40,7 @@ async def update_bucket_schemes(clients: Clients) -> None:
     attempts = Attempts(
         OperationFailed("the cluster map keeps changing concurrently: try again", "map_contended")
     )
-    # Check again after a change, which may have dropped a scheme that a bucket got meanwhile.
+    # Check again after a change, which may have dropped a scheme that a bucket has just got.
     while await attempts.next():
         current, revision = await maps.current()
         if current is None or not current.uses_drive_classes:

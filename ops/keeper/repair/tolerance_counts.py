@@ -182,7 +182,7 @@ class ToleranceCounts:
         self.damaged = 0
         """The number of records that the last count could not decode. A shard scan repairs them."""
         self.class_usage: ClassUsage | None = None
-        """What the last count found on drive classes."""
+        """The usage of drive classes that the last count found."""
         self._newest: RedundancyCounter | None = None
         self._began_at = 0.0
         self._recount_at = 0.0

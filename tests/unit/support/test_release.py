@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from tests.release.__main__ import main
-from tests.release.results import judge_output
+from tests.release.results import evaluate_output
 from tests.release.steps import STEPS, Step
 
 
@@ -83,6 +83,6 @@ def test_uncommitted_changes_are_rejected(project):
 def test_a_step_that_left_out_its_work_fails():
     steps = {step.name: step for step in STEPS}
     summary = "=== 8 passed, 1 skipped in 61.20s (0:01:01) ===\nmake: leaving\n"
-    assert judge_output(steps["test"], 0, summary) == (True, "8 passed, 1 skipped")
-    assert not judge_output(steps["test"], 0, "make: nothing to be done")[0]
-    assert not judge_output(steps["compare"], 0, "MinIO is left out, because…\ntable")[0]
+    assert evaluate_output(steps["test"], 0, summary) == (True, "8 passed, 1 skipped")
+    assert not evaluate_output(steps["test"], 0, "make: nothing to be done")[0]
+    assert not evaluate_output(steps["compare"], 0, "MinIO is left out, because…\ntable")[0]
