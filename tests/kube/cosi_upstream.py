@@ -1,7 +1,4 @@
-"""Builds the controller and the sidecar of the COSI project, and installs the controller.
-
-The source comes from Git, because one of the release's Go modules has no version tag.
-"""
+"""Packages the controller and the sidecar of the COSI project, and installs the controller."""
 
 import json
 import os
@@ -11,52 +8,40 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.kube.cluster import Cluster
-from tests.kube.images import BUILD_SECONDS_MAX, Builder, Image
-from tests.kube.programs import CACHE, CommandFailed, Unavailable, cache_lock, is_installed, run
+from tests.kube.images import Builder, Image
+from tests.kube.programs import CACHE, Unavailable, run
 
 VERSION = "v0.2.2"
 COMMIT = "f75d47509dae3e4ed0fd18ce0a60474b78e8d29b"
-REPOSITORY = "https://github.com/kubernetes-sigs/container-object-storage-interface"
-"""The variable COSI_REPOSITORY can name a mirror or a local clone instead."""
-SOURCE = CACHE / f"cosi-{VERSION}"
 CONTROLLER = Image("localhost/cosi-controller", VERSION)
 SIDECAR = Image("localhost/cosi-sidecar", VERSION)
+PROGRAMS = {CONTROLLER: "bin/controller", SIDECAR: "bin/sidecar"}
 KINDS = ("bucketaccesses", "bucketclaims", "buckets")
 
 
-def fetch_source() -> None:
-    with cache_lock("cosi"), tempfile.TemporaryDirectory(dir=CACHE) as temporary:
-        if SOURCE.exists():
-            return
-        clone, url = Path(temporary, "clone"), os.environ.get("COSI_REPOSITORY", REPOSITORY)
-        try:
-            run("git", "clone", "--depth=1", f"--branch={VERSION}", url, clone, timeout_seconds=600)
-        except CommandFailed as error:
-            raise Unavailable(f"COSI cannot be cloned. Set COSI_REPOSITORY. {error}") from error
-        assert run("git", "-C", clone, "rev-parse", "HEAD").strip() == COMMIT
-        clone.rename(SOURCE)
+def find_checkout() -> Path:
+    """Return the checkout that has the manifests and both programs. Raises Unavailable."""
+    checkout = Path(os.environ.get("COSI_CHECKOUT", "")).absolute()
+    if not all((checkout / program).is_file() for program in PROGRAMS.values()):
+        raise Unavailable(
+            f"Set COSI_CHECKOUT to a checkout of COSI {VERSION} that has"
+            f" {' and '.join(PROGRAMS.values())}."
+        )
+    if run("git", "-C", checkout, "rev-parse", "HEAD").strip() != COMMIT:
+        raise Unavailable(f"{checkout} is not at COSI {VERSION}.")
+    return checkout
 
 
-def build_images(builder: Builder) -> None:
-    """Build CONTROLLER and SIDECAR, unless they are cached. Raises Unavailable."""
-    if not is_installed("go"):
-        raise Unavailable("go is not in PATH. It is needed to build the COSI controller.")
-    fetch_source()
-    for name, image in (("controller", CONTROLLER), ("sidecar", SIDECAR)):
-        if image.archive.exists():
-            continue
-        with tempfile.TemporaryDirectory(dir=CACHE) as temporary:
-            program = Path(temporary, name)
-            run(
-                "env", "CGO_ENABLED=0", "go", "build", "-C", SOURCE, "-trimpath", "-o", program,
-                f"./{name}/cmd", timeout_seconds=BUILD_SECONDS_MAX,
-            )  # fmt: skip
-            builder.package(image, program)
+def package_images(builder: Builder) -> None:
+    """Put the programs into CONTROLLER and SIDECAR, unless these are cached. Raises Unavailable."""
+    checkout = find_checkout()
+    for image, program in PROGRAMS.items():
+        builder.package(image, checkout / program)
 
 
 @contextmanager
 def installed_controller(cluster: Cluster) -> Iterator[None]:
-    """Apply the project's own manifests, with the image built here, and delete them afterwards."""
+    """Apply the project's own manifests, with the image packaged here, and delete them afterwards."""
     if "objectstorage.k8s.io" in cluster.kubectl("get", "crds", "--output=name"):
         raise Unavailable(f"{cluster.context} already has COSI. Use a disposable cluster.")
     for image in (CONTROLLER, SIDECAR):
@@ -64,7 +49,8 @@ def installed_controller(cluster: Cluster) -> Iterator[None]:
     with tempfile.TemporaryDirectory(dir=CACHE) as overlay:
         original = "gcr.io/k8s-staging-sig-storage/objectstorage-controller"
         replaced = {"name": original, "newName": CONTROLLER.repository, "newTag": CONTROLLER.tag}
-        kustomization = {"resources": [f"../{SOURCE.name}"], "images": [replaced]}
+        base = os.path.relpath(find_checkout(), overlay)  # kustomize rejects an absolute path
+        kustomization = {"resources": [base], "images": [replaced]}
         Path(overlay, "kustomization.yaml").write_text(json.dumps(kustomization))
         manifests = cluster.kubectl("kustomize", overlay)
     try:

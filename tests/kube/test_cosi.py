@@ -60,7 +60,7 @@ def release(request: pytest.FixtureRequest) -> Iterator[Release]:
         try:
             context = choose_context(os.environ.get("CONTEXT", ""))
             builder = choose_builder(context, use_buildah=False)
-            cosi_upstream.build_images(builder)
+            cosi_upstream.package_images(builder)
             image = builder.ostraka(REPOSITORY)
             cluster = stack.enter_context(open_cluster(context, keep=False))
             cluster.load(image)
