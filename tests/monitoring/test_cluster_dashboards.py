@@ -93,6 +93,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     try:
         running.start()
         url = ("--url", running.admin_urls[0])
+        running.admin("drive", "set-class", "hdd", *map(str, range(6)), *url)
         arn = running.admin("destination", "create", "hook", webhook.url, *url)["arn"]
         client = threading.Thread(target=load, args=(running, arn, stop))
         client.start()
