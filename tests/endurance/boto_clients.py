@@ -78,13 +78,16 @@ class MixedClient(Client):
     def _trim_versions(self, location: Location) -> None:
         versions = self._versions[location]
         while len(versions) > VERSIONS_KEPT:
-            if versions[0] in self.keys:  # delete markers have no model
-                self.read(versions[0])
-            with self.writing(versions[0], None):
-                self.send("delete_object", **versions[0].arguments)
-            deleted = versions.popleft()
-            self.read(deleted)
-            del self.keys[deleted]
+            oldest = versions[0]
+            if oldest in self.keys:
+                self.read(oldest)
+                with self.writing(oldest, None):
+                    self.send("delete_object", **oldest.arguments)
+            else:  # a delete marker, which has no model because it cannot be read
+                self.send("delete_object", **oldest.arguments)
+            versions.popleft()
+            self.read(oldest)
+            del self.keys[oldest]
             self.journal.count("deleted versions")
 
     def _put(self, location: Location) -> None:
