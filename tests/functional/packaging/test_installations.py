@@ -21,11 +21,13 @@ from tests.functional.packaging.installed_store import (
     check_serving,
 )
 from tests.support.checkout import copy_checkout
+from tests.support.releases import LAST_RELEASE, extract_release
 from tests.support.skips import require_tool
 from tests.support.store_process import StoreProcess
 from tests.tools.recipes import CONDA_PYTHON
 
 ROOT = Path(__file__).parents[3]
+PACKAGES = ("gateway", "ops", "placement", "storage_node")
 
 PLUGIN_TEST = """
 from urllib.request import urlopen
@@ -67,6 +69,32 @@ def test_a_clone_serves_on_conda_forges_python_without_a_compiler(tmp_path):
     programs = install(python, tmp_path / "env", clone, has_compiler=False)
     shutil.rmtree(clone)
     check_store(programs, is_native=False)
+
+
+def test_an_upgrade_from_the_same_clone_leaves_no_module_of_the_last_release(tmp_path):
+    clone = extract_release(LAST_RELEASE, tmp_path / "clone")
+    programs = install(sys.executable, tmp_path / "env", clone)
+    launcher = (*WITHOUT_VARIABLES, f"--chdir={tmp_path}")
+    store = StoreProcess(tmp_path / "store", launcher=launcher, program=programs / "ostraka")
+    body = os.urandom(1 << 20)
+    try:
+        store.start(timeout_seconds=300).client().create_bucket(Bucket="old")
+        store.client().put_object(Bucket="old", Key="a", Body=body)
+        assert store.stop() == 0
+        for package in PACKAGES:
+            shutil.rmtree(clone / package)
+        install(sys.executable, tmp_path / "env", copy_checkout(clone))
+        (installed,) = tmp_path.glob("env/lib/*/site-packages")
+        modules = [path for name in PACKAGES for path in installed.glob(f"{name}/**/*.py")]
+        assert len(modules) > 500
+        assert [
+            path for path in modules if not (clone / path.relative_to(installed)).exists()
+        ] == []
+        s3 = store.start(timeout_seconds=300).client()
+        is_equal = s3.get_object(Bucket="old", Key="a")["Body"].read() == body
+        assert is_equal
+    finally:
+        store.kill()
 
 
 def test_a_git_url_serves_with_the_ldap_extra(tmp_path):
