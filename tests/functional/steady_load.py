@@ -19,12 +19,19 @@ from pathlib import Path
 from typing import Any
 
 from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError
+from botocore.exceptions import (
+    BotoCoreError,
+    ClientError,
+    IncompleteReadError,
+    ReadTimeoutError,
+    ResponseStreamingError,
+)
 
 from tests.support.aws_session import SESSION
 
 BUCKET = "steady-load"
 SIZES = (100, 100, 20_000, 20_000, 300_000, 1_200_000)
+_UNFINISHED_RESPONSES = (IncompleteReadError, ReadTimeoutError, ResponseStreamingError)
 Write = tuple[str, str]
 """The key of an acknowledged write, and the MD5 of its body."""
 
@@ -64,6 +71,7 @@ def _run(
 ) -> dict[str, Any]:
     digests: dict[str, str] = {}
     failures: list[str] = []
+    unfinished: list[str] = []  # responses that timed out or broke off, which a client would notice
     requests = repeated = 0
     slowest = 0.0
 
@@ -76,8 +84,10 @@ def _run(
             try:
                 response = getattr(client, operation)(Bucket=BUCKET, **parameters)
                 body = response["Body"].read() if "Body" in response else b""
-            except BotoCoreError as error:  # no response: the connection was refused or reset
+            except BotoCoreError as error:
                 repeated += 1
+                if isinstance(error, _UNFINISHED_RESPONSES):
+                    unfinished.append(f"{time.strftime('%T')} {operation}: {error}")
                 if attempt == len(order):
                     failures.append(f"{time.strftime('%T')} {operation}: {error}")
             except ClientError as error:
@@ -110,6 +120,7 @@ def _run(
         "requests": requests,
         "repeated": repeated,
         "failures": failures,
+        "unfinished": unfinished,
         "objects": len(digests),
         "slowest_seconds": round(slowest, 2),
     }
@@ -121,6 +132,7 @@ def under_load(
 ) -> Iterator[list[Write]]:
     """Run a light load during the block, and assert that no request failed and no object was lost.
 
+    A response that times out or breaks off counts as failed, even if its repetition succeeds.
     The load sends one request at a time, and appends each write to the list that this yields.
     """
     stop = threading.Event()
@@ -136,6 +148,7 @@ def under_load(
             stop.set()
     summary = load.result()
     assert not summary["failures"], summary
+    assert not summary["unfinished"], summary
     assert summary["objects"]
 
 
