@@ -21,7 +21,9 @@ from tests.tools.cache import CACHE
 
 _NARROWING_VARIABLES = frozenset(
     {"ARGS", "DIR", "LAYOUT", "MAKEFLAGS", "MAKELEVEL", "SCENARIO", "SET", "TESTS"}
-    | {"PYTEST_ADDOPTS", "PYTEST_ARGS", "PYTHONPATH"}
+    | {"GNUMAKEFLAGS", "MAKEFILES", "PYTEST_ADDOPTS", "PYTEST_ARGS", "PYTHONPATH"}
+    | {"CHANGES_OBJECTS", "FLIPS", "FLIPS_AT_ONCE", "KILLS", "LEADER_KILLS", "MISTAKES_COUNT"}
+    | {"SIZED_OBJECTS", "SYNC_FILES"}
 )
 """These variables would make a step test less, or test another checkout."""
 
@@ -60,6 +62,8 @@ class ReleaseDirectory:
         began = time.monotonic()
         passed, summary = evaluate_output(step, *self._run(step.name, step.command))
         seconds = time.monotonic() - began
+        if not _has_clean_commit(self._clone, self.commit):
+            passed, summary = False, "the step changed files of the commit"
         return Attempt(step.name, self.commit, self.commit, passed, seconds, summary)
 
     def _run(self, name: str, command: Sequence[str]) -> tuple[int, str]:
@@ -134,9 +138,9 @@ def main(
         return [s for s in steps if s.name in wanted and not has_passed(attempts, s.name, commit)]
 
     try:
-        if not options.show and (pending := unfinished_steps()):
-            directory.prepare_clone(checkout, set_up)
-            for step in pending:
+        if not options.show:
+            for step in unfinished_steps():
+                directory.prepare_clone(checkout, set_up)
                 directory.record(attempt := directory.run_step(step))
                 print(f"      {'passed' if attempt.has_passed else 'failed'}: {attempt.summary}")
     except KeyboardInterrupt:

@@ -33,6 +33,6 @@ STEPS = (
         "compare",
         ("make", "bench", "ARGS=compare"),
         summary_pattern="",
-        incomplete_pattern=r"is left out|not warp",
+        incomplete_pattern=r"is left out, because|not warp",
     ),
 )

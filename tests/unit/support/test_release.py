@@ -17,7 +17,7 @@ class Project:
         self.checkout.mkdir()
         self._git("init", "--quiet")
         count = f"echo $0 >> {root}/runs; echo done $TESTS"
-        self._steps = [
+        self.steps = [
             Step("first", ("sh", "-c", count, "first")),
             Step(
                 "second", ("sh", "-c", f"{count}; grep -q good state || cd {root}/luck", "second")
@@ -38,7 +38,7 @@ class Project:
         """Return the exit code, the steps that ran, and each row's result and commit."""
         (self.root / "runs").write_text("")
         options = [*arguments, "--directory", str(self.root / "release")]
-        code = main(options, self.checkout, ("true",), self._steps)
+        code = main(options, self.checkout, ("true",), self.steps)
         self.output = self._capsys.readouterr().out
         rows = [tuple(line.split(" | ")[1:3]) for line in self.output.splitlines()[-2:]]
         return code, (self.root / "runs").read_text().split(), rows
@@ -73,6 +73,12 @@ def test_a_new_commit_starts_again_unless_a_pass_is_kept(project):
     assert project.release("--keep", "first") == (0, ["second"], rows)
 
 
+def test_a_step_that_edits_the_clone_fails_and_misleads_no_other(project):
+    project.steps[0] = Step("first", ("sh", "-c", "echo good | tee state"))
+    commit = project.commit("bad")
+    assert project.release() == (1, ["second"], [("failed", commit)] * 2)
+
+
 def test_uncommitted_changes_are_rejected(project):
     project.commit("bad")
     (project.checkout / "state").write_text("good")
@@ -86,3 +92,10 @@ def test_a_step_that_left_out_its_work_fails():
     assert evaluate_output(steps["test"], 0, summary) == (True, "8 passed, 1 skipped")
     assert not evaluate_output(steps["test"], 0, "make: nothing to be done")[0]
     assert not evaluate_output(steps["compare"], 0, "MinIO is left out, because…\ntable")[0]
+    assert evaluate_output(steps["compare"], 0, "Garage is left out of the layout three-tls")[0]
+
+
+def test_a_failure_before_an_interruption_is_named():
+    (soak,) = [step for step in STEPS if step.name == "soak"]
+    output = "Failed earlier on the same source, so find the cause: a\n=== 2 passed in 1.20s ===\n"
+    assert evaluate_output(soak, 0, output) == (True, "2 passed; 1 of them failed earlier")
