@@ -31,7 +31,7 @@ STEPS = (
     Step("endurance", (PYTHON, "-m", "tests.endurance")),
     Step(
         "compare",
-        ("make", "bench", "ARGS=compare"),
+        ("make", "bench", "ARGS=compare --json ../compare.json"),
         summary_pattern="",
         incomplete_pattern=r"is left out, because|not warp",
     ),
