@@ -24,7 +24,9 @@ SCHEMAS = Path(__file__).parent / "schemas"
 PLURALS = {
     "Certificate": "certificates", "Issuer": "issuers", "HTTPRoute": "httproutes",
     "ServiceMonitor": "servicemonitors", "PrometheusRule": "prometheusrules",
+    "BucketClass": "bucketclasses", "BucketAccessClass": "bucketaccessclasses",
 }  # fmt: skip
+CLUSTER_SCOPED = {"BucketClass", "BucketAccessClass"}
 Thing = dict[str, Any]
 
 
@@ -54,7 +56,8 @@ def definition(path: Path) -> Thing:
     group, version, kind = path.stem.split("_")
     name = next(name for name in PLURALS if name.lower() == kind)
     schema = json.loads(path.read_text())
-    properties = {k: structural(v) for k, v in schema["properties"].items() if k == "spec"}
+    implied = {"apiVersion", "kind", "metadata", "status"}
+    properties = {k: structural(v) for k, v in schema["properties"].items() if k not in implied}
     metadata: Thing = {"name": f"{PLURALS[name]}.{group}"}
     if group.endswith("k8s.io"):
         url = "https://github.com/kubernetes-sigs/gateway-api"
@@ -65,7 +68,7 @@ def definition(path: Path) -> Thing:
         "metadata": metadata,
         "spec": {
             "group": group,
-            "scope": "Namespaced",
+            "scope": "Cluster" if name in CLUSTER_SCOPED else "Namespaced",
             "names": {"kind": name, "plural": PLURALS[name], "singular": kind},
             "versions": [
                 {
@@ -77,6 +80,10 @@ def definition(path: Path) -> Thing:
             ],
         },
     }
+
+
+DEFINITIONS = [definition(path) for path in sorted(SCHEMAS.glob("*.json"))]
+"""Built during collection, so that `make test` notices a schema whose kind is not listed above."""
 
 
 @pytest.fixture(scope="module")
@@ -92,8 +99,8 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
     try:
         running.start()
         crds = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
-        for path in sorted(SCHEMAS.glob("*.json")):
-            running.request("POST", crds, definition(path))
+        for crd in DEFINITIONS:
+            running.request("POST", crds, crd)
         end = time.monotonic() + 60
         while not all(_established(crd) for crd in running.request("GET", crds)["items"]):
             assert time.monotonic() < end, "custom resources are not served"
@@ -134,6 +141,15 @@ def secrets(server: ApiServer, namespace: str) -> dict[str, Any]:
     return {s["metadata"]["name"]: s["data"] for s in found if s["type"] == "Opaque"}
 
 
+def fill_empty_secrets(server: ApiServer, namespace: str) -> None:
+    """Do what the pod of mode `single` does: save the cluster key into its empty Secret."""
+    path = f"/api/v1/namespaces/{namespace}/secrets"
+    for secret in server.request("GET", path)["items"]:
+        if "data" not in secret:
+            filled = secret | {"stringData": {"cluster.key": "saved by the pod"}}
+            server.request("PUT", f"{path}/{secret['metadata']['name']}", filled)
+
+
 def helm(server: ApiServer, *steps: dict[str, Any]) -> None:
     """Run Helm actions, all of which must succeed."""
     request = {
@@ -156,8 +172,11 @@ def test_a_release_is_installed_upgraded_and_uninstalled(server: ApiServer, name
     helm(server, {"do": "install", "values": ACCEPTED[name], "dry_run": True, **at})
     assert secrets(server, name) == {}, "a dry run leaves nothing"
     helm(server, {"do": "install", "values": values, **at})
+    fill_empty_secrets(server, name)
     first = secrets(server, name)
-    assert len(first) == (0 if "rootCredentials" in values else 2 if "mode" in values else 1)
+    # The console's key protects only sessions, so it is deleted with the release.
+    kept = {secret: data for secret, data in first.items() if "session.key" not in data}
+    assert len(kept) == (0 if "rootCredentials" in values else 2)
     newer = {**values, "image": {**values.get("image", {}), "tag": "9.9.9"}}
     helm(server, {"do": "upgrade", "values": newer, **at})
     assert secrets(server, name) == first
@@ -167,10 +186,10 @@ def test_a_release_is_installed_upgraded_and_uninstalled(server: ApiServer, name
     deployments = server.request("GET", f"/apis/apps/v1/namespaces/{name}/deployments")["items"]
     pods_fit(server, name, deployments)
     helm(server, {"do": "uninstall", **at})
-    assert secrets(server, name) == first, "they are kept"
+    assert secrets(server, name) == kept
     assert not server.request("GET", f"/apis/apps/v1/namespaces/{name}/statefulsets")["items"]
     helm(server, {"do": "install", "values": values, **at}, {"do": "uninstall", **at})
-    assert secrets(server, name) == first
+    assert secrets(server, name) == kept
 
 
 def pods_fit(server: ApiServer, namespace: str, workloads: list[Thing]) -> None:
