@@ -10,6 +10,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 from functools import partial
 from pathlib import Path
 
@@ -100,6 +101,8 @@ def start() -> bool:
                 stderr=output,
                 start_new_session=True,
             )  # fmt: skip
+        # The cluster outlives this function. The thread collects its exit status when it stops.
+        threading.Thread(target=process.wait, daemon=True).start()
         (STATE / "pid").write_text(str(process.pid))
         try:
             eventually(lambda: (STATE / "started").exists() or process.poll() is not None, 600)
