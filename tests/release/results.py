@@ -7,7 +7,7 @@ from typing import NamedTuple
 from tests.release.steps import Step
 
 SHORT_COMMIT_LENGTH = 8
-_FAILED_BEFORE_RESUMING = "Failed earlier on the same source"
+FAILED_BEFORE_RESUMING = "Failed earlier on the same source"
 """`--resume` prints this for each test that failed before, also in an attempt that was interrupted."""
 
 
@@ -52,7 +52,7 @@ def evaluate_output(step: Step, exit_code: int, output: str) -> tuple[bool, str]
     summaries = re.findall(step.summary_pattern, output, re.MULTILINE)
     if not summaries:
         return False, f"exit code {exit_code}, and no summary in the output"
-    if unreliable := output.count(_FAILED_BEFORE_RESUMING):
+    if unreliable := output.count(FAILED_BEFORE_RESUMING):
         return exit_code == 0, f"{summaries[-1]}; {unreliable} of them failed earlier"
     return exit_code == 0, summaries[-1]
 

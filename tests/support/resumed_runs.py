@@ -15,6 +15,8 @@ from typing import Any
 
 import pytest
 
+from tests.release.results import FAILED_BEFORE_RESUMING
+
 SELECTING_VARIABLES = ("ALL_CASES", "CASES_SEED", "CONTEXT")
 _PASSED = "passed_earlier"
 
@@ -117,4 +119,4 @@ class _Progress:
         if count := len(self.passed_earlier):
             terminalreporter.line(f"This run resumed one in which {count} tests had passed.")
         for test in sorted(self._failed_earlier - self._failed):
-            terminalreporter.line(f"Failed earlier on the same source, so find the cause: {test}")
+            terminalreporter.line(f"{FAILED_BEFORE_RESUMING}, so find the cause: {test}")

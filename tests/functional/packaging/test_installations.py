@@ -21,13 +21,13 @@ from tests.functional.packaging.installed_store import (
     check_serving,
 )
 from tests.support.checkout import copy_checkout
+from tests.support.compiled_sources import PACKAGES
 from tests.support.releases import LAST_RELEASE, extract_release
 from tests.support.skips import require_tool
 from tests.support.store_process import StoreProcess
 from tests.tools.recipes import CONDA_PYTHON
 
 ROOT = Path(__file__).parents[3]
-PACKAGES = ("gateway", "ops", "placement", "storage_node")
 
 PLUGIN_TEST = """
 from urllib.request import urlopen
