@@ -276,5 +276,13 @@ def check_health(store: StoreProcess | LocalCluster) -> Health:
     return HealthOracle.of_store(store).check()
 
 
+def check_recovery(store: StoreProcess) -> None:
+    """Wait until status reports that writes work again, and check that claim.
+
+    Each process reconnects on its own, so a client can write before status knows that it can.
+    """
+    HealthOracle.of_store(store).check(lambda health: health.writes_work)
+
+
 def health_in(document: dict[str, Any]) -> Health:
     return StatusResponse.from_json(document).known_health()

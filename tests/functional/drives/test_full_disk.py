@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.support.health_oracle import check_health
+from tests.support.health_oracle import check_health, check_recovery
 from tests.support.small_disks import DISK_SIZE_BYTES, fill, run
 from tests.support.store_process import StoreProcess, processes_of, served
 from tests.support.waiting import eventually
@@ -99,7 +99,7 @@ def test_a_store_on_a_disk_without_a_free_byte_starts_reads_and_deletes(disk: Pa
             return True
 
         eventually(writes, 60)
-        assert check_health(store).writes_work
+        check_recovery(store)
         assert s3.get_object(Bucket=BUCKET, Key="more")["Body"].read() == large
         assert s3.get_object(Bucket=BUCKET, Key="small1")["Body"].read() == small
         s3.close()

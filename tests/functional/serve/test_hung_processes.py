@@ -11,7 +11,7 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from ops.config.environment import HUNG_SECONDS
-from tests.support.health_oracle import check_health
+from tests.support.health_oracle import check_recovery
 from tests.support.local_cluster import descendants
 from tests.support.machines import START_SECONDS, killed_at_the_end, new_machines
 from tests.support.signals import suspend
@@ -58,7 +58,7 @@ def test_hung_worker_and_keeper_are_replaced(tmp_path: Path) -> None:
 
         eventually(serves, 60)
         eventually(lambda: bool(store.metrics()), 60)
-        assert check_health(store).writes_work
+        check_recovery(store)
         store.read(0.2)
         assert "worker 0 has not responded" in store.output
         assert "keeper has not responded" in store.output
@@ -91,7 +91,7 @@ def test_hung_storage_process_is_killed_before_it_is_replaced(
             return True
 
         eventually(writes, 90)
-        assert check_health(store).writes_work
+        check_recovery(store)
         for key in ("before", "after"):
             assert s3.get_object(Bucket="hung", Key=key)["Body"].read() == key.encode()
         s3.close()
@@ -124,7 +124,7 @@ def test_no_connection_waits_for_a_hung_worker(tmp_path: Path) -> None:
         assert store.admin("status")["state"] == "unavailable"
         for worker in (stopped, other):
             os.kill(worker, signal.SIGCONT)
-        assert check_health(store).writes_work
+        check_recovery(store)
     finally:
         store.kill()
 

@@ -14,7 +14,7 @@ import pytest
 from tests.functional.store_states import fingerprint, paused
 from tests.support import warm_start
 from tests.support.cluster_clients import BUCKET, Clients, check, client_of
-from tests.support.health_oracle import HealthOracle, check_health
+from tests.support.health_oracle import HealthOracle, check_recovery
 from tests.support.local_cluster import OSTRAKA, LocalCluster, free_ports
 from tests.support.small_cluster import small_cluster
 from tests.support.store_process import StoreProcess, processes_of, served
@@ -51,7 +51,7 @@ def test_a_killed_worker_and_a_killed_storage_process_are_replaced(directory: Pa
             )
         for key, digest in clients.acknowledged.items():
             check(s3, key, digest)
-        assert check_health(store).writes_work
+        check_recovery(store)
 
 
 def is_replaced(store: StoreProcess, role: str, killed: int, count: int) -> bool:
