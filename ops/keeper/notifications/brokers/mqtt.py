@@ -58,6 +58,7 @@ class MqttPublisher:
         self._connection = connection
         self._topic = topic
         self._loop = asyncio.get_running_loop()
+        self._connecting: asyncio.Future[MQTTErrorCode] | None = None
         self._accepted: asyncio.Future[None] = self._loop.create_future()
         self._sent: dict[int, asyncio.Future[None]] = {}
         self._in_flight = asyncio.Semaphore(_IN_FLIGHT_MAX)
@@ -67,7 +68,8 @@ class MqttPublisher:
 
     async def open(self, host: str, port: int, timeout_seconds: float | None) -> None:
         """Connect and wait until the broker accepts the connection. Raises OSError."""
-        await asyncio.to_thread(self._connection.connect, host, port)
+        self._connecting = self._loop.run_in_executor(None, self._connection.connect, host, port)
+        await asyncio.shield(self._connecting)
         self._connection.loop_start()
         try:
             async with asyncio.timeout(timeout_seconds):
@@ -89,8 +91,19 @@ class MqttPublisher:
 
     async def close(self) -> None:
         self._accepted.cancel()
+        # Drop the future: after a failed TLS handshake, its exception keeps paho's socket open.
+        connecting, self._connecting = self._connecting, None
+        if connecting is not None and not connecting.done():
+            # The connecting thread cannot be interrupted, and may still open a socket.
+            connecting.add_done_callback(self._close_abandoned)
+            return
         self._connection.disconnect()
         await asyncio.to_thread(self._stop_thread)
+
+    def _close_abandoned(self, connecting: asyncio.Future[MQTTErrorCode]) -> None:
+        if error := connecting.exception():
+            log.debug("an abandoned MQTT connection failed: %r", error)
+        self._connection.reinitialise()  # closes the socket
 
     def _stop_thread(self) -> None:
         self._connection.loop_stop()

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import logging
 import socket
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -104,6 +105,32 @@ async def test_a_server_is_reached_at_an_ipv6_address(system):
         await asyncio.gather(publishing, return_exceptions=True)
         await brokers.close()
         assert listener.connections
+        await eventually_async(lambda: listener.open == 0)
+
+
+async def test_mqtt_connection_that_opens_after_a_cancellation_is_closed(monkeypatch):
+    """paho connects in a thread, which continues after the delivery was cancelled."""
+    create_connection = socket.create_connection
+    resume = threading.Event()
+    opened = []
+
+    def connect_slowly(*arguments, **options):
+        opened.append(create_connection(*arguments, **options))
+        resume.wait()
+        return opened[-1]
+
+    monkeypatch.setattr(socket, "create_connection", connect_slowly)
+    listener = Listener(silent)
+    brokers = BrokerConnections(TestClock())
+    async with listener as place:
+        target = EventTarget(ADDRESSES["mqtt"].format(place))
+        publishing = asyncio.create_task(brokers.publish(target, "b/k", b"{}"))
+        try:
+            await eventually_async(lambda: listener.open == 1)
+            publishing.cancel()
+            await eventually_async(publishing.cancelled)
+        finally:
+            resume.set()
         await eventually_async(lambda: listener.open == 0)
 
 
