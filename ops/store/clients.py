@@ -154,6 +154,7 @@ async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
     nodes = {NODE: node}
     clock, randomness = StoreClock(metastore, MachineClocks()), SystemRandomness()
     topology = Topology(nodes, metastore, clock)
+    rpc.on_connect.append(partial(topology.record_connected, NODE))
     await topology.start()
     await wait_for_metadata(clock.start)
     return await _wait_for_settings(

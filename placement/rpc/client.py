@@ -35,6 +35,8 @@ STREAM_SIZE_BYTES_MAX = 64 << 20
 _EXPIRY_CHECK_INTERVAL_SECONDS = 0.05
 _BACKOFF_SECONDS_MIN = 0.02
 _BACKOFF_SECONDS_MAX = 2.0
+_LOCAL_REDIAL_SECONDS = 0.025
+"""The pause between attempts on a Unix socket path. They are cheap, and need no backoff."""
 DIAL_TIMEOUT_SECONDS = 5.0
 """Time limit for connecting and completing the handshake."""
 PING_INTERVAL_SECONDS = 1.0
@@ -87,7 +89,7 @@ class _Stream:
 
 
 class RpcClient:
-    """One multiplexed RPC connection to a peer, which reconnects with backoff.
+    """One multiplexed RPC connection to a peer, which reconnects automatically.
 
     While the connection is down, calls fail with `RequestNotSent`. Calls that time out or are pending when
     it breaks fail with `ResponseLost`. Both are subclasses of `PeerUnavailable`.
@@ -288,8 +290,11 @@ class RpcClient:
                 return
             except (OSError, ProtocolError) as error:  # TimeoutError is an OSError
                 self._log_dial_failure(error)
-            await asyncio.sleep(delay * (0.5 + self._randomness.uniform()))
-            delay = min(delay * 2, _BACKOFF_SECONDS_MAX)
+            if isinstance(self._target, TcpEndpoint):
+                await asyncio.sleep(delay * (0.5 + self._randomness.uniform()))
+                delay = min(delay * 2, _BACKOFF_SECONDS_MAX)
+            else:
+                await asyncio.sleep(_LOCAL_REDIAL_SECONDS)
 
     def _log_dial_failure(self, error: Exception) -> None:
         """Log a failed attempt to connect. Only a new protocol error is logged as a warning."""

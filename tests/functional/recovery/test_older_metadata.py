@@ -182,10 +182,9 @@ def test_running_store_repairs_its_metadata_automatically(tmp_path: Path) -> Non
             lambda: snapshot_count() > copies, 60
         )  # snapshots pause while a rebuild is unconfirmed
         assert not running.metrics()["ostraka_rebuild_unconfirmed"]
-        assert [each["Name"] for each in running.client().list_buckets()["Buckets"]] == [
-            "before",
-            "since",
-        ]
+        # Another worker may get this request, and may not have reconnected yet.
+        s3 = running.client(retries={"total_max_attempts": 12, "mode": "standard"})
+        assert [each["Name"] for each in s3.list_buckets()["Buckets"]] == ["before", "since"]
     finally:
         running.kill()
 

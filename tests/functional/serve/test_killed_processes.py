@@ -10,12 +10,14 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
+from botocore.exceptions import ClientError
 
 from tests.functional.store_states import fingerprint, paused
 from tests.support import warm_start
 from tests.support.cluster_clients import BUCKET, Clients, check, client_of
 from tests.support.health_oracle import HealthOracle, check_recovery
 from tests.support.local_cluster import OSTRAKA, LocalCluster, free_ports
+from tests.support.signals import suspend
 from tests.support.small_cluster import small_cluster
 from tests.support.store_process import StoreProcess, processes_of, served
 from tests.support.waiting import eventually
@@ -52,6 +54,32 @@ def test_a_killed_worker_and_a_killed_storage_process_are_replaced(directory: Pa
         for key, digest in clients.acknowledged.items():
             check(s3, key, digest)
         check_recovery(store)
+
+
+def test_writes_resume_without_waiting_for_a_backoff_or_a_poll(directory: Path) -> None:
+    """Otherwise some workers would return 503 for seconds while others already serve."""
+    never = {
+        "placement.rpc.client._BACKOFF_SECONDS_MIN": 3600.0,
+        "gateway.objects.topology.POLL_SECONDS": 3600.0,
+    }
+    with served(directory, ("--workers", "1"), constants=never) as store:
+        s3 = store.client()
+        s3.create_bucket(Bucket=BUCKET)
+
+        def writes() -> bool:
+            try:
+                s3.put_object(Bucket=BUCKET, Key="key", Body=b"x" * (3 << 20))
+            except ClientError:
+                return False
+            return True
+
+        assert store.process is not None
+        (storage,) = processes_of(store, "storage")
+        suspend(store.process.pid)  # delays the restart
+        os.kill(storage, signal.SIGKILL)
+        eventually(lambda: not writes(), 60)  # the worker now avoids all drives
+        os.kill(store.process.pid, signal.SIGCONT)
+        eventually(writes, 30)
 
 
 def is_replaced(store: StoreProcess, role: str, killed: int, count: int) -> bool:
