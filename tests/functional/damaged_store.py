@@ -250,14 +250,10 @@ class DamagedStore:
                 self.store.kill()
                 path.write_bytes(original)
                 self.store.start()
-        try:
-            wrong = self.read_differences()
-        except (ClientError, BotoCoreError):
-            if when != RUNNING or not kind.restarts:
-                raise
-            eventually(self._is_served, 30)
-            wrong = self.read_differences()
-        assert not wrong, f"wrong contents: {wrong[:3]}"
+        if when == RUNNING and kind.restarts:
+            eventually(self._is_served, 30, "requests still fail")
+        else:
+            self.check_contents()
         if (
             kind.startup_error and not kind.restarts and not _holds(path, original)
         ):  # needs a manual restore
@@ -287,9 +283,9 @@ class DamagedStore:
         )
 
     def _is_served(self) -> bool:
-        """Return whether client requests succeed again."""
+        """Return whether client requests succeed. Raises AssertionError for wrong contents."""
         try:
-            self.read_differences()
+            self.check_contents()
         except (ClientError, BotoCoreError):
             return False
         return True
@@ -302,9 +298,10 @@ class DamagedStore:
 
     # -- checks -----------------------------------------------------------------------------------
 
-    def read_differences(self) -> list[str]:
-        """Return the differences between the expected contents and what clients read."""
-        return differences(self.expected, contents(self.store))
+    def check_contents(self) -> None:
+        """Assert that clients read the expected contents."""
+        wrong = differences(self.expected, contents(self.store))
+        assert not wrong, f"wrong contents: {wrong[:3]}"
 
     def tolerances(self) -> dict[str, int]:
         """Read every shard and return how many drives each object version can lose."""

@@ -132,13 +132,13 @@ def test_damaged_files_on_two_drives_lose_no_data(tmp_path: Path) -> None:
         strike("drive1", "identity: bit in slot", "index: zeros", "segment: bit in envelope")
         strike("drive2", "identity: gone", "shard file: cut", "index's log: bit in quarter 2")
         damaged.store.start()
-        assert damaged.read_differences() == []
+        damaged.check_contents()
         damaged.await_healthy()
         strike("drive3", "segment: bit in payload", "shard file: bit in end")
         strike("drive4", "shard file: gone", "age of the metadata: empty")
         strike("drive4", "shard file: stripes swapped")
         assert len(struck) == 11
-        assert damaged.read_differences() == []
+        damaged.check_contents()
         damaged.await_healthy()
         assert damaged.store.stop() == 0
         files_of(directory)
