@@ -73,7 +73,8 @@ class FramedProtocol(asyncio.BufferedProtocol):
         self._handshake_timer: asyncio.TimerHandle | None = None
         self.received_data = False
         """Whether bytes have arrived since the last liveness check."""
-        self._buffer = bytearray(_RECEIVE_SIZE_BYTES)
+        self._buffer = bytearray()
+        """Allocated once connected, because a failed dial leaves its protocol in a reference cycle."""
         self._view = memoryview(self._buffer)
         self._filled = 0
         self._large: memoryview | None = None
@@ -97,6 +98,8 @@ class FramedProtocol(asyncio.BufferedProtocol):
         """Start the handshake by sending the hello frame."""
         # uvloop's transports do not derive from asyncio's classes.
         self._transport = stream = cast("asyncio.Transport", transport)
+        self._buffer = bytearray(_RECEIVE_SIZE_BYTES)
+        self._view = memoryview(self._buffer)
         if self._admit is not None and not self._admit():
             stream.close()
             return

@@ -1,10 +1,12 @@
 """The RPC protocol: frames, calls, streams, limits and loss."""
 
 import asyncio
+import gc
 import os
 import socket
 import stat
 import tempfile
+import tracemalloc
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -247,6 +249,27 @@ def test_connecting_without_a_listener_times_out(directory: str) -> None:
             await RpcClient.connect(os.path.join(directory, "none"), name="c", timeout_seconds=0.1)
 
     run(scenario())
+
+
+def test_failed_dials_use_little_memory(directory: str) -> None:
+    """Servers rarely collect cycles, and dial a missing process many times per second."""
+
+    async def scenario() -> int:
+        client = RpcClient(os.path.join(directory, "none"), name="c")
+        before, _ = tracemalloc.get_traced_memory()
+        for _ in range(100):
+            with pytest.raises(FileNotFoundError):
+                await client._dial()
+            await asyncio.sleep(0)
+        return tracemalloc.get_traced_memory()[0] - before
+
+    gc.disable()
+    tracemalloc.start()
+    try:
+        assert run(scenario()) < 1 << 20
+    finally:
+        tracemalloc.stop()
+        gc.enable()
 
 
 def test_stale_socket_is_replaced_but_a_live_socket_is_not(directory: str) -> None:
