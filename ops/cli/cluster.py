@@ -11,7 +11,7 @@ import typer
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
 from ops.config.database import DatabaseOptions
-from ops.config.environment import NODE_CERT, NODE_KEY
+from ops.config.environment import MACHINE, NODE_CERT, NODE_KEY
 from ops.config.errors import ConfigError
 from ops.config.log_options import LogOptions
 from ops.config.option_types import duration_option, plain_shard_transfers_option
@@ -78,6 +78,15 @@ def node(
         str | None,
         typer.Option(help="Name of this host as a failure domain (default: its host name)."),
     ] = None,
+    machine: Annotated[
+        str,
+        typer.Option(
+            envvar=MACHINE,
+            metavar="NAME",
+            help="Physical machine on which this node runs, if --host-label names a pod or a "
+            "virtual machine. Status uses it to tell which nodes fail together.",
+        ),
+    ] = "",
     tls_cert: Annotated[
         Path | None,
         typer.Option(
@@ -133,6 +142,7 @@ def node(
             advertise_ip=advertise_ip and str(ipaddress.ip_address(advertise_ip)),
             stop_wait_seconds=max(stop_wait, 0.0),
             host=host_label or socket.gethostname(),
+            machine=machine,
             zone=zone,
             tls=build_server_tls_context(tls_cert, tls_key),
             plain_shard_transfers=plain_shard_transfers,

@@ -9,6 +9,7 @@
     m/lead/<duty>           which keeper leads a duty, under that keeper's lease
     m/lead/writer/address   where the active metadata writer listens, under its lease
     m/progress/<duty>       what the leader last said of its work
+    m/progress/member/…     the physical machine of an etcd member that runs in a pod
     m/progress/conflict/…   a node process that waits for its name, under its lease
     m/metadata              where the records are, once a move to PostgreSQL has been requested
     m/witness               the newest position of the database's log that a writer has noted
@@ -137,6 +138,8 @@ class NodeRecord(MembershipRecord, frozen=True, kw_only=True):
     """The IP address to connect to, if the host name in `address` should not be resolved."""
     plain_shard_transfers: bool = False
     """Whether a node with TLS wants large shards to be read and written without it."""
+    machine: str = ""
+    """The physical machine, if `host` names something that can move, such as a pod."""
 
 
 class ServedDrive(MembershipRecord, frozen=True):
@@ -162,6 +165,7 @@ class DriveRecord(MembershipRecord, frozen=True, kw_only=True):
     holds_shards: bool = False
     drive_class: str = ""
     """The class that the node has detected, or "" if it is unknown. The cluster map overrides it."""
+    machine: str = ""
 
 
 R = TypeVar("R", bound=MembershipRecord)

@@ -88,6 +88,8 @@ class NodeOptions:
     advertise_host: str
     host: str
     zone: str
+    machine: str = ""
+    """The physical machine, if it is not `host`."""
     tls: ssl.SSLContext | None = None
     plain_shard_transfers: bool = False
     wire_only: bool = False
@@ -231,6 +233,7 @@ def _node_record(options: NodeOptions, port: int, run: bytes, clock: SystemClock
         boot_id="" if options.wire_only else read_boot_id(),
         ip=options.advertise_ip,
         plain_shard_transfers=options.plain_shard_transfers and options.tls is not None,
+        machine=options.machine,
     )
 
 
@@ -346,6 +349,7 @@ def _drive_records(
                 holds_shards=report.shards > 0 or report.condition is DriveCondition.RECOVERING,
                 drive_class=(before.drive_class if before else "")
                 or detect_drive_class(report.path, report.device),
+                machine=node.machine,
             )
         )
     return records
