@@ -13,6 +13,7 @@ from placement.cluster_map import ClusterMap, MapDrive
 from placement.drive_classes import DRIVE_CLASSES
 from placement.fair_shares import fair_shares
 from placement.hashing import Placement, drive_accepts_writes
+from placement.zones import with_zones_after_change, with_zones_chosen
 
 FULL_BALANCE_TOLERANCE = 0.025
 """Allowed relative deviation from a drive's fair share when the whole map is balanced."""
@@ -24,7 +25,7 @@ full balancing, so that few drives need tuning, but stays below the documented 5
 
 def balance_map(cluster: ClusterMap) -> ClusterMap:
     """Return a copy of the map, in the newest format, with all effective weights tuned."""
-    tuned = _tune_map_weights(cluster, cluster.drives, FULL_BALANCE_TOLERANCE)
+    tuned = _tune_map_weights(cluster, with_zones_chosen(cluster).drives, FULL_BALANCE_TOLERANCE)
     return dataclasses.replace(balance_classes(tuned, FULL_BALANCE_TOLERANCE), binds_fragments=True)
 
 
@@ -34,14 +35,15 @@ def rebalance_with_drives(before: ClusterMap, drives: Iterable[MapDrive]) -> Clu
     If the map is balanced, existing drives keep their effective weights unless they would deviate
     from their fair share by more than the tolerance. An unbalanced map is not tuned.
     """
+    after = with_zones_after_change(before, dataclasses.replace(before, drives=tuple(drives)))
     if not before.balanced:
-        return balance_classes(dataclasses.replace(before, drives=tuple(drives)))
+        return balance_classes(after)
     previous = {drive.slot: drive for drive in before.drives if drive_accepts_writes(drive)}
     scale = sum(d.effective_weight for d in previous.values()) / (
         sum(d.weight for d in previous.values()) or 1.0
     )
     new_drives = []
-    for drive in drives:
+    for drive in after.drives:
         old = previous.get(drive.slot)
         ratio = scale if old is None else old.effective_weight / old.weight
         new_drives.append(_with_effective_weight(drive, drive.weight * ratio))

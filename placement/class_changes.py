@@ -83,8 +83,10 @@ def with_bucket_schemes(current: ClusterMap, schemes: Iterable[Scheme]) -> Clust
 
 
 def with_bucket_scheme_added(current: ClusterMap, scheme: Scheme) -> ClusterMap:
-    """Return a map that lists a scheme which a bucket is about to get, if its drive class fits it."""
+    """Return a map that lists a scheme which a bucket is about to get, if its drives fit it."""
     require_scheme_fits(current, scheme)
+    if not scheme.drive_class:
+        return with_counted_schemes(current, [Scheme(scheme.k, scheme.m)], is_complete=False)
     after = with_bucket_schemes(current, (*current.bucket_schemes, scheme))
     return dataclasses.replace(after, epoch=Epoch(current.epoch + 1))
 
@@ -92,7 +94,7 @@ def with_bucket_scheme_added(current: ClusterMap, scheme: Scheme) -> ClusterMap:
 def with_counted_schemes(
     current: ClusterMap, counted: Collection[Scheme], *, is_complete: bool
 ) -> ClusterMap:
-    """Return a map that lists the schemes which a count of all blobs found on drive classes.
+    """Return a map that lists the schemes which a count of all blobs found.
 
     The count must have begun under `current`. Unless it is complete, it can only add schemes.
     Narrower forms of a listed scheme are left out, so that small blobs do not change the map.

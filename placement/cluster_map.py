@@ -22,6 +22,8 @@ PARTITION_COUNTS = tuple(1 << bits for bits in range(12, 17))
 SLOTS_MAX = 1 << 32
 STORAGE_CLASSES_MAX = 32
 """Maximum number of storage classes with a scheme. Every process reads the whole map."""
+ANY_ZONE = "any"
+"""The zone in which placement sees every drive while it ignores zones."""
 FORMAT_VERSION = 1
 BALANCED_MAP_FORMAT_VERSION = 2
 """Format version of a balanced map. Releases without effective weights must reject it, because they
@@ -37,6 +39,10 @@ before it had history.
 EXTENDED_OBJECTS_FORMAT = 6
 """The stored format once objects can be appended to, compressed or placed by drive class. Earlier
 releases would return wrong bytes for such objects, or delete their shards.
+"""
+NEWEST_FORMAT = 7
+"""The stored format of new stores, and of others once the operator has finished the upgrade. It never
+rises by itself. Whatever release 0.3.0 could not read, or would ignore unsafely, must require it.
 """
 
 
@@ -69,6 +75,9 @@ class _StoredDrive(msgspec.Struct, frozen=True, array_like=True):
     awaited: bool = False
     drive_class: str = ""
     class_weight_factor: float = 1.0
+    ignored_zone: str | None = None
+    """The drive's zone if placement ignores it. `zone` is then `ANY_ZONE`, so that releases without
+    this field place shards in the same way."""
 
 
 class _StoredBalancedMap(msgspec.Struct, frozen=True, array_like=True):
@@ -117,6 +126,13 @@ class MapDrive:
     """The drive's class. It is "" for all drives until the store first uses drive classes."""
     class_weight_factor: float = 1.0
     """The drive's effective weight among the drives of its class, as a multiple of `weight`."""
+    is_zone_ignored: bool = False
+    """Whether shards are spread over hosts alone (see `placement.zones`). All drives agree on it."""
+
+    @property
+    def placement_zone(self) -> str:
+        """The zone that placement uses."""
+        return ANY_ZONE if self.is_zone_ignored else self.zone
 
     @property
     def effective_weight(self) -> float:
@@ -156,7 +172,7 @@ class ClusterMap:
     """If positive, blobs whose scheme names no drive class go to the SSDs up to this size, and to the
     hard disks above it."""
     stored_schemes: frozenset[Scheme] = frozenset()
-    """The schemes that may have blobs on a drive class, with the default stripe size.
+    """The schemes that may have blobs, on a drive class or on all drives, with the default stripe size.
 
     Every map adds the schemes of its own settings and passes the set on to the next map, so no change
     of a setting can forget one. Only the keeper's count removes any (`with_counted_schemes`).
@@ -236,16 +252,21 @@ class ClusterMap:
     @property
     def active_schemes(self) -> frozenset[Scheme]:
         """The part of `stored_schemes` that the current settings use for new blobs."""
+        on_classes = (one for name in DRIVE_CLASSES for one in self.schemes_on(name))
         return frozenset(
-            Scheme(one.k, one.m, drive_class=name)
-            for name in DRIVE_CLASSES
-            for one in self.schemes_on(name)
+            Scheme(one.k, one.m, drive_class=one.drive_class)
+            for one in (self.scheme, *self.named_schemes(""), *on_classes)
         )
 
     def stored_schemes_on(self, drive_class: str) -> list[Scheme]:
-        """Return the schemes that may have blobs on a drive class, widest first."""
+        """Return the schemes that may have blobs on a drive class, or on all drives for "", widest first."""
         schemes = (one for one in self.stored_schemes if one.drive_class == drive_class)
         return sorted(schemes, key=lambda one: (one.width, one.k), reverse=True)
+
+    @property
+    def widest_stored_scheme(self) -> Scheme:
+        """The scheme that needs the most drives, among those that may have blobs."""
+        return max(self.stored_schemes, key=lambda one: (one.width, one.k))
 
     def usual_scheme_on(self, drive_class: str) -> Scheme:
         """Return the scheme that estimates assume for a drive class, or for all drives with ""."""
@@ -261,27 +282,23 @@ class ClusterMap:
             self.epoch,
             self.partition_count,
             (self.scheme.k, self.scheme.m, self.scheme.stripe_size_bytes),
-            [
-                (d.slot, d.drive_id, d.node, d.host, d.zone, d.weight, d.state.value)
-                + ((d.is_auto_out,) if d.is_auto_out or d.drive_class else ())
-                + ((d.drive_class, d.class_weight_factor) if d.drive_class else ())
-                for d in self.drives
-            ],
+            [_drive_fields(drive) for drive in self.drives],
             list(self.open_epochs),
         ]
-        uses_drive_classes = self.uses_drive_classes
-        if self.lineage or self.classes or uses_drive_classes:  # optional trailing field
+        retired = self.stored_schemes - self.active_schemes
+        has_class_fields = self.uses_drive_classes or bool(retired)
+        if self.lineage or self.classes or has_class_fields:  # optional trailing field
             fields.append(list(self.lineage))
-        if self.classes or uses_drive_classes:  # optional trailing field
+        if self.classes or has_class_fields:  # optional trailing field
             fields.append([(n, s.k, s.m, s.stripe_size_bytes) for n, s in self.classes])
-        if uses_drive_classes:  # optional trailing fields
+        if has_class_fields:  # optional trailing fields
             fields += [
                 {name: s.drive_class for name, s in self.classes if s.drive_class},
                 [(s.k, s.m, s.stripe_size_bytes, s.drive_class) for s in self.bucket_schemes],
                 self.small_object_bytes,
             ]
-            if retired := self.stored_schemes - self.active_schemes:  # optional trailing field
-                fields.append(sorted((s.k, s.m, s.drive_class) for s in retired))
+        if retired:  # optional trailing field
+            fields.append(sorted((s.k, s.m, s.drive_class) for s in retired))
         # Earlier releases take this byte for an unknown version of the map.
         prefix = bytes([self.stored_format - 1]) if self.stored_format else b""
         if self.balanced:
@@ -296,7 +313,7 @@ class ClusterMap:
     def decode(cls, data: bytes) -> "ClusterMap":
         """Parse a stored map. Raises ValueError, or MetadataFormatTooNew if a newer release wrote it."""
         stored_format = 0
-        if data and BUCKET_HISTORY_FORMAT <= data[0] + 1 <= EXTENDED_OBJECTS_FORMAT:
+        if data and BUCKET_HISTORY_FORMAT <= data[0] + 1 <= NEWEST_FORMAT:
             stored_format, data = data[0] + 1, data[1:]
         if not data or data[0] < FORMAT_VERSION:
             raise ValueError("malformed cluster map: the format version is missing")
@@ -327,13 +344,14 @@ class ClusterMap:
                     DriveId(drive.drive_id),
                     drive.node,
                     drive.host,
-                    drive.zone,
+                    drive.zone if drive.ignored_zone is None else drive.ignored_zone,
                     drive.weight,
                     DriveState(drive.state),
                     None if effective_weight in (None, drive.weight) else effective_weight,
                     drive.awaited,
                     drive.drive_class,
                     drive.class_weight_factor,
+                    drive.ignored_zone is not None,
                 )
                 for drive, effective_weight in itertools.zip_longest(
                     stored.drives, effective_weights
@@ -356,3 +374,17 @@ class ClusterMap:
                 Scheme(k, m, drive_class=name) for k, m, name in stored.retired_schemes
             ),
         )
+
+
+def _drive_fields(drive: MapDrive) -> tuple[object, ...]:
+    """Return the fields of `_StoredDrive`, without the trailing ones that have their defaults."""
+    fields = (
+        *(drive.slot, drive.drive_id, drive.node, drive.host, drive.placement_zone),
+        *(drive.weight, drive.state.value),
+    )
+    with_class = (*fields, drive.is_auto_out, drive.drive_class, drive.class_weight_factor)
+    if drive.is_zone_ignored:
+        return (*with_class, drive.zone)
+    if drive.drive_class:
+        return with_class
+    return (*fields, True) if drive.is_auto_out else fields

@@ -10,7 +10,7 @@ that the failure domains allow almost always occurs, so that is used unless it w
 
 from array import array
 from collections import Counter
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import lru_cache
 from operator import attrgetter
 from typing import NamedTuple
@@ -79,10 +79,46 @@ def margins_of(
     if not (drive_class and margins):
         margins.append(_margins_on_all_drives(cluster, offline, locations))
     weakest = weakest_margins(margins)
-    for scheme in overflowing:
-        machines, zones = _overflow_domain_margins(cluster, scheme, offline, locations)
-        weakest = weakest_margins([weakest, FailureMargins(weakest.drives, machines, zones)])
-    return weakest
+    domains = [_overflow_domain_margins(cluster, one, offline, locations) for one in overflowing]
+    if not drive_class and (retired := _retired_margins(cluster, offline, locations)):
+        # Only the keeper's count says whether such blobs exist, and whether they are unreadable.
+        domains.append((max(retired.machines, 0), max(retired.zones, 0)))
+    return weakest_margins([weakest, *(FailureMargins(weakest.drives, *one) for one in domains)])
+
+
+def is_readable_without(cluster: ClusterMap, offline: frozenset[DriveId]) -> bool:
+    """Return whether blobs of every stored scheme are readable without these drives."""
+    retired = _retired_margins(cluster, offline, ())
+    if margins_of(cluster, offline).drives < 0 or (retired and retired.drives < 0):
+        return False
+    # A blob that is wider than its drive class has further shards on any of the other drives.
+    others = sum(d.drive_id in offline for d in cluster.drives if drive_accepts_writes(d))
+    return all(
+        others <= scheme.m or _is_overflow_readable(cluster, scheme, offline)
+        for name in DRIVE_CLASSES
+        for scheme in cluster.stored_schemes_on(name)
+        if 0 < len(cluster.drives_in_class(name)) < scheme.width
+    )
+
+
+def _is_overflow_readable(cluster: ClusterMap, scheme: Scheme, offline: frozenset[DriveId]) -> bool:
+    if len(cluster.drives) * cluster.partition_count > _DRIVE_PARTITION_PAIRS_MAX:
+        return False
+    rows = Placement(cluster).of_class(scheme.drive_class).top_drives_per_partition(scheme.width)
+    return all(sum(one.drive_id not in offline for one in row) >= scheme.k for row in rows)
+
+
+def _retired_margins(
+    cluster: ClusterMap, offline: frozenset[DriveId], locations: Iterable[DriveLocation]
+) -> FailureMargins | None:
+    """Return the margins of blobs on all drives whose scheme no setting in the map names."""
+    drives = tuple(drive for drive in cluster.drives if drive_accepts_writes(drive))
+    retired = frozenset(cluster.stored_schemes_on("")) - cluster.active_schemes
+    if not retired:
+        return None
+    if any(scheme.width > len(drives) for scheme in retired):
+        return FailureMargins(-1, -1, -1)
+    return _margins_on(drives, retired, cluster, offline, locations)
 
 
 @lru_cache(maxsize=_MAPS_CACHED)
@@ -135,43 +171,60 @@ def _margins_on(
     mapped = {one.drive_id: DriveLocation(one.drive_id, one.zone, one.host) for one in drives}
     moved = frozenset(one for one in locations if mapped.get(one.drive, one) != one)
     if len(drives) * cluster.partition_count > _DRIVE_PARTITION_PAIRS_MAX:
-        bound = weakest_margins(worst_case_margins(drives, scheme, offline) for scheme in schemes)
+        bound = weakest_margins(worst_case_margins(drives, one, offline, moved) for one in schemes)
         if bound.drives >= 0:
-            rest = bound
-            if moved:
-                uncounted = offline | {one.drive for one in moved}
-                rest = weakest_margins(
-                    worst_case_margins(drives, one, uncounted) for one in schemes
-                )
-            return FailureMargins(bound.drives, max(rest.machines, 0), max(rest.zones, 0))
+            return bound
     return _compute_table_margins(
         _build_partition_table(drives, cluster.partition_count, schemes, moved), offline
     )
 
 
 def worst_case_margins(
-    drives: Sequence[MapDrive], scheme: Scheme, offline: frozenset[DriveId]
+    drives: Sequence[MapDrive],
+    scheme: Scheme,
+    offline: frozenset[DriveId],
+    locations: Iterable[DriveLocation] = (),
 ) -> FailureMargins:
     """Return how many more failures an object survives under the worst possible placement.
 
-    This assumes that shards are spread evenly over zones, and over the machines of each zone.
+    This assumes that shards are spread evenly over zones, and over the hosts of each zone.
+    `locations` says where drives are now, as for `margins_of`.
     """
+    now = {one.drive_id: (one.zone, one.host) for one in drives}
+    now |= {one.drive: (one.zone, one.host) for one in locations}
     zones: dict[str, dict[str, list[DriveId]]] = {}
     for drive in drives:
-        zones.setdefault(drive.zone, {}).setdefault(drive.host, []).append(drive.drive_id)
-    sizes = [sum(map(len, machines.values())) for machines in zones.values()]
-    zone_shares, machine_shares, lost = _max_shards_per_domain(sizes, scheme.width), [], 0
-    for machines, zone_share in zip(zones.values(), zone_shares, strict=True):
-        shares = _max_shards_per_domain([len(own) for own in machines.values()], zone_share)
-        lost_by_machine = [len(offline.intersection(own)) for own in machines.values()]
-        lost += min(zone_share, sum(map(min, shares, lost_by_machine)))
-        machine_shares += shares
+        zones.setdefault(drive.placement_zone, {}).setdefault(drive.host, []).append(drive.drive_id)
+    sizes = [sum(map(len, hosts.values())) for hosts in zones.values()]
+    by_machine, by_zone, lost = Counter[Hashable](), Counter[Hashable](), 0
+    for hosts, share in zip(
+        zones.values(), _max_shards_per_domain(sizes, scheme.width), strict=True
+    ):
+        groups = list(hosts.values())
+        limits = _max_shards_per_domain([len(own) for own in groups], share)
+        lost += _max_shards_by_key(groups, limits, share, offline.__contains__)[True]
+        by_machine += _max_shards_by_key(groups, limits, share, now.__getitem__)
+        by_zone += _max_shards_by_key(groups, limits, share, lambda drive: now[drive][0])
     spare = scheme.m - lost
     return FailureMargins(
         spare,
-        _count_survivable_domain_losses(machine_shares, spare),
-        _count_survivable_domain_losses(zone_shares, spare),
+        _count_survivable_domain_losses(by_machine.values(), spare),
+        _count_survivable_domain_losses(by_zone.values(), spare),
     )
+
+
+def _max_shards_by_key(
+    hosts: Sequence[Sequence[DriveId]],
+    host_limits: Sequence[int],
+    zone_limit: int,
+    key: Callable[[DriveId], Hashable],
+) -> Counter[Hashable]:
+    """Return the most shards of a blob that the drives with each key can hold within one zone."""
+    shards = Counter[Hashable]()
+    for drives, limit in zip(hosts, host_limits, strict=True):
+        for name, count in Counter(map(key, drives)).items():
+            shards[name] = min(shards[name] + min(count, limit), zone_limit)
+    return shards
 
 
 def is_as_safe_on_class(cluster: ClusterMap, on_class: Scheme, on_all: Scheme) -> bool:

@@ -22,7 +22,9 @@ def fair_shares(drives: Sequence[MapDrive], width: int) -> list[float]:
     shares = [0.0] * len(drives)
     whole: _ShardCountDistribution = ((1.0, min(width, len(drives))),)
     every = range(len(drives))
-    for zone, zone_counts in _split_by_domain(whole, every, drives, lambda drive: drive.zone):
+    for zone, zone_counts in _split_by_domain(
+        whole, every, drives, lambda drive: drive.placement_zone
+    ):
         for host, host_counts in _split_by_domain(
             zone_counts, zone, drives, lambda drive: drive.host
         ):

@@ -408,8 +408,11 @@ class _ClassFirstTable:
         self._own = TopDrivesCache(DriveRanking(own), partition_count)
         self._others = TopDrivesCache(DriveRanking(others), partition_count)
         self._own_count = len(own)
-        zones, hosts = Counter(d.zone for d in own), Counter((d.zone, d.host) for d in own)
-        self._neighbors = {d.slot: (zones[d.zone], hosts[d.zone, d.host]) for d in others}
+        zones = Counter(d.placement_zone for d in own)
+        hosts = Counter((d.placement_zone, d.host) for d in own)
+        self._neighbors = {
+            d.slot: (zones[d.placement_zone], hosts[d.placement_zone, d.host]) for d in others
+        }
 
     def has_same_rows(self, other: "_RankingTable") -> bool:
         return (
@@ -451,11 +454,11 @@ class DriveRanking:
         self._draws = [
             (drive.slot.to_bytes(4, "little"), drive.effective_weight) for drive in self.drives
         ]
-        zones = _number_domains(drive.zone for drive in self.drives)
-        hosts = _number_domains((drive.zone, drive.host) for drive in self.drives)
-        self.zones = [zones[drive.zone] for drive in self.drives]
+        zones = _number_domains(drive.placement_zone for drive in self.drives)
+        hosts = _number_domains((drive.placement_zone, drive.host) for drive in self.drives)
+        self.zones = [zones[drive.placement_zone] for drive in self.drives]
         """The zone number of each drive."""
-        self.hosts = [hosts[drive.zone, drive.host] for drive in self.drives]
+        self.hosts = [hosts[drive.placement_zone, drive.host] for drive in self.drives]
         self._zone_count, self._host_count = len(zones), len(hosts)
         count = len(self.drives)
         self._is_flat = len(hosts) in (1, count) and len(zones) in (1, count)

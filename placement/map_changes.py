@@ -10,12 +10,19 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import count
 
 from placement.balance import balance_classes, balance_map, rebalance_with_drives
-from placement.cluster_map import STORAGE_CLASSES_MAX, ClusterMap, DriveState, MapDrive
+from placement.cluster_map import (
+    NEWEST_FORMAT,
+    STORAGE_CLASSES_MAX,
+    ClusterMap,
+    DriveState,
+    MapDrive,
+)
 from placement.drive_classes import DRIVE_CLASSES, HDD
 from placement.errors import OperatorError
 from placement.ids import DriveId, Epoch, Slot
 from placement.membership.records import DriveRecord
 from placement.schemes import Scheme, default_scheme
+from placement.zones import with_zones_after_change
 
 WEIGHT_UNIT_BYTES = 1 << 40
 """The capacity that corresponds to a weight of 1."""
@@ -71,7 +78,9 @@ def first_map(
     drives = [
         _new_map_drive(Slot(slot), record) for slot, record in enumerate(_sort_by_location(records))
     ]
-    return balance_map(ClusterMap(Epoch(1), tuple(drives), scheme, partition_count))
+    return balance_map(
+        ClusterMap(Epoch(1), tuple(drives), scheme, partition_count, stored_format=NEWEST_FORMAT)
+    )
 
 
 def add_drives(
@@ -107,8 +116,16 @@ def add_drives(
     return _advance_epoch(current, rebalance_with_drives(current, drives))
 
 
-def drain(current: ClusterMap, drive_ids: Collection[DriveId]) -> ClusterMap:
-    """Return a map in which the given drives still serve reads but get no new shards."""
+def drain(
+    current: ClusterMap,
+    drive_ids: Collection[DriveId],
+    *,
+    online: Collection[DriveId] | None = None,
+) -> ClusterMap:
+    """Return a map in which the given drives still serve reads but get no new shards.
+
+    `online` are the drives that accept writes now, if that is known.
+    """
     _require_in_map(current, drive_ids)
     after = _with_state(current, drive_ids, DriveState.DRAINING)
     left = sum(drive.state is DriveState.UP for drive in after)
@@ -125,7 +142,36 @@ def drain(current: ClusterMap, drive_ids: Collection[DriveId]) -> ClusterMap:
             scheme=str(widest),
         )
     require_classes_keep_enough_drives(current, after)
+    _require_room_for_stored_blobs(current, after, online)
     return _with_drives(current, after)
+
+
+def _require_room_for_stored_blobs(
+    current: ClusterMap, drives: Iterable[MapDrive], online: Collection[DriveId] | None
+) -> None:
+    """Reject a drain that could not finish, because each shard of a blob needs its own drive."""
+    widest = current.widest_stored_scheme
+    left = [drive.drive_id for drive in drives if drive.state is DriveState.UP]
+    if len(left) < widest.width:
+        raise MapChangeError(
+            f"{len(left)} drives would be left, but stored objects or a bucket have scheme {widest},"
+            f" which needs {widest.width}: add drives first, or change that bucket's scheme and delete"
+            " or rewrite those objects. The keeper notices that at its next count",
+            "too_few_drives_for_stored_objects",
+            left=len(left),
+            width=widest.width,
+            scheme=str(widest),
+        )
+    usable = len(left) if online is None else sum(drive in online for drive in left)
+    if usable < widest.width:
+        raise MapChangeError(
+            f"only {usable} of the remaining drives can take shards, but scheme {widest} needs"
+            f" {widest.width}: bring back or replace the offline drives, or free the full ones, first",
+            "too_few_online_drives_left",
+            left=usable,
+            width=widest.width,
+            scheme=str(widest),
+        )
 
 
 def mark_out(
@@ -172,7 +218,8 @@ def change_drive_class(
     if drives == current.drives:
         return dataclasses.replace(current, epoch=Epoch(current.epoch + 1))
     require_classes_keep_enough_drives(current, drives)
-    return _advance_epoch(current, balance_classes(dataclasses.replace(current, drives=drives)))
+    after = with_zones_after_change(current, dataclasses.replace(current, drives=drives))
+    return _advance_epoch(current, balance_classes(after))
 
 
 def class_of_new_drive(current: ClusterMap, detected: str) -> str:
@@ -350,7 +397,7 @@ def require_scheme_fits(current: ClusterMap, scheme: Scheme) -> None:
 def failure_domain_of(cluster: ClusterMap, drive: MapDrive) -> tuple[str, ...]:
     """Return the drive's failure domain: its zone if the cluster has several zones, else its host
     if there are several hosts, else the drive itself."""
-    if len({d.zone for d in cluster.drives}) > 1:
+    if len({d.placement_zone for d in cluster.drives}) > 1:
         return (drive.zone,)
     if len({d.host for d in cluster.drives}) > 1:
         return (drive.zone, drive.host)
@@ -377,7 +424,8 @@ def _with_drives(
     rebalances.
     """
     if not waits:
-        return _advance_epoch(current, dataclasses.replace(current, drives=tuple(drives)))
+        after = dataclasses.replace(current, drives=tuple(drives))
+        return _advance_epoch(current, with_zones_after_change(current, after))
     _require_moves_finished(current)
     return _advance_epoch(current, rebalance_with_drives(current, drives))
 

@@ -11,6 +11,7 @@ from ops.keeper.bucket_history.rewind import Rewinder
 from ops.keeper.buckets.accounting import QUOTA_PUBLISH_INTERVAL_SECONDS, BucketAccounting
 from ops.keeper.buckets.inventory_schedule import InventoryReports
 from ops.keeper.buckets.lifecycle import Lifecycle
+from ops.keeper.buckets.schemes import read_bucket_schemes
 from ops.keeper.buckets.size_samples import SizeSamples
 from ops.keeper.gc.ended_uploads import CompletedUploadCleanup
 from ops.keeper.gc.garbage import GarbageCollector
@@ -57,6 +58,7 @@ from placement.cluster_map import DriveState
 from placement.ids import DriveId
 from placement.metastore.key_watch import KeyWatch
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
+from placement.schemes import Scheme
 
 STEADY_BEFORE_REST_SECONDS = 600.0
 """How long all drives must have been healthy before routine jobs pause to leave them idle."""
@@ -306,12 +308,20 @@ class BackgroundJobs:
         return step
 
     async def _count_blobs(self) -> None:
-        """Record what the last count found on drive classes, and count again if that is due."""
+        """Record the schemes that the last count found, and count again if that is due."""
         scan, clients = self.repair.scan, self._clients
         if (usage := scan.redundancy.class_usage) is not None:
+            # The map names the buckets' schemes only if they have a drive class.
+            named = await read_bucket_schemes(clients.metastore)
+            schemes = usage.schemes | {Scheme(one.k, one.m) for one in named if not one.drive_class}
             await record_class_usage(
-                self._maps, clients.topology.map, usage, scan.progress.carry_over
+                self._maps,
+                clients.topology.map,
+                usage._replace(schemes=schemes),
+                scan.progress.carry_over,
             )
+            if scan.redundancy.class_usage is usage:
+                scan.redundancy.class_usage = None
         await scan.redundancy.work()
 
     async def _record_last_seen(self) -> None:

@@ -49,8 +49,7 @@ class RolledBackDriveRecord(Record, frozen=True, kw_only=True):
 
 def restored_drives_exceed_parity(cluster: ClusterMap, restored: Set[DriveId]) -> bool:
     """Return whether a partition has more shards on rolled-back drives than parity shards."""
-    schemes = {cluster.scheme, *cluster.stored_schemes}
-    return any(_exceed_parity_of(scheme, cluster, restored) for scheme in schemes)
+    return any(_exceed_parity_of(scheme, cluster, restored) for scheme in cluster.stored_schemes)
 
 
 def _exceed_parity_of(scheme: Scheme, cluster: ClusterMap, restored: Set[DriveId]) -> bool:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ops.config.process_settings import NODE
 from placement.balance import balance_map, rebalance_with_drives
-from placement.cluster_map import ClusterMap, DriveState, MapDrive
+from placement.cluster_map import NEWEST_FORMAT, ClusterMap, DriveState, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.map_changes import LINEAGE_MAX, class_of_new_drive, weight_for_capacity
 from placement.schemes import Scheme, default_scheme
@@ -41,7 +41,8 @@ def next_map(
     new = {slot: drive for slot, drive in drives.items() if drive is not None and slot not in slots}
     added = _weigh_new_drives(new, known, sizes or {})
     if current is None:
-        return balance_map(ClusterMap(Epoch(1), added, scheme or default_scheme(len(drives))))
+        scheme = scheme or default_scheme(len(drives))
+        return balance_map(ClusterMap(Epoch(1), added, scheme, stored_format=NEWEST_FORMAT))
     detected = {drive: size.drive_class for drive, size in (sizes or {}).items()}
     added = tuple(
         dataclasses.replace(

@@ -246,12 +246,12 @@ async def set_bucket_scheme(backend: Backend, bucket: str, new: SetSchemeRequest
     """Set the scheme of a bucket's new STANDARD objects."""
     wanted = await _parse_and_check_scheme(backend.clients, new.scheme) if new.scheme else None
     if new.drive_class:
-        await get_bucket_scheme(backend, bucket)  # a mistyped name must not change the map
         default = (await _read_cluster_map(backend.clients)).scheme
         wanted = (wanted or Scheme(default.k, default.m)).on(new.drive_class)
-        await _edit_map(
-            backend, partial(with_bucket_scheme_added, scheme=wanted), names_drive_class=True
-        )
+    if wanted is not None:
+        await get_bucket_scheme(backend, bucket)  # a mistyped name must not change the map
+        edit = partial(with_bucket_scheme_added, scheme=wanted)
+        await _edit_map(backend, edit, names_drive_class=bool(new.drive_class))
     recorded = scheme_to_record(wanted)
     try:
         entry = await backend.clients.metadata.buckets.change_unchecked(

@@ -17,10 +17,11 @@ from placement.map_changes import (
     drain,
     remove,
     replace,
+    return_to_service,
     reweight,
 )
 from placement.membership.records import DriveRecord
-from storage_node.interface import READABLE, DriveCondition
+from storage_node.interface import READABLE, WRITABLE, DriveCondition
 
 DriveRecords = Mapping[DriveId, DriveRecord]
 Edit = Callable[[ClusterMap, Sequence[DriveView], DriveRecords], ClusterMap]
@@ -29,6 +30,7 @@ Edit = Callable[[ClusterMap, Sequence[DriveView], DriveRecords], ClusterMap]
 It raises MapChangeError to reject the change.
 """
 _READABLE_CONDITIONS: Final = frozenset(condition.value for condition in READABLE)
+_WRITABLE_CONDITIONS: Final = frozenset(condition.value for condition in WRITABLE)
 
 
 def online_drives(records: DriveRecords) -> set[DriveId]:
@@ -41,7 +43,12 @@ def plan_add(names: Sequence[str]) -> Edit:
     def edit(current: ClusterMap, drives: Sequence[DriveView], records: DriveRecords) -> ClusterMap:
         online = online_drives(records)
         if names:
-            return add_drives(current, _find_records(drives, records, names), online=online)
+            named = _find_records(drives, records, names)
+            leaving = {one.drive_id for one in current.drives if one.state is not DriveState.UP}
+            # Cancelling a drain must not wait for the moves that the drain has started.
+            if current.open_epochs and leaving.issuperset(record.drive for record in named):
+                return return_to_service(current, [DriveId(record.drive) for record in named])
+            return add_drives(current, named, online=online)
         new = [records[drive.drive] for drive in drives if drive.state == "new"]
         if not new:
             raise MapChangeError("all registered drives are already in the map", "no_new_drives")
@@ -52,7 +59,12 @@ def plan_add(names: Sequence[str]) -> Edit:
 
 def plan_drain(names: Sequence[str]) -> Edit:
     """Return an edit that stops writes to these drives and moves their shards away."""
-    return lambda current, drives, _: drain(current, [d.drive for d in find_drives(drives, names)])
+
+    def edit(current: ClusterMap, drives: Sequence[DriveView], _: DriveRecords) -> ClusterMap:
+        writable = {drive.drive for drive in drives if drive.condition in _WRITABLE_CONDITIONS}
+        return drain(current, [one.drive for one in find_drives(drives, names)], online=writable)
+
+    return edit
 
 
 def plan_remove(names: Sequence[str]) -> Edit:

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from ops.admin.drives import edits
 from ops.admin.drives.adoption import DriveReplacementError
-from ops.admin.drives.bucket_schemes import read_bucket_schemes
 from ops.admin.drives.models import ChangeResult, DriveChange, DriveList, SchemeWidths
 from ops.admin.drives.out import find_lost_drives, map_with_drives_out, plan_declaring_drives_lost
 from ops.admin.drives.plans import MapChangePlan, StoredBytes, plan_change, redundancy_warnings
@@ -30,6 +29,7 @@ from ops.admin.feature_support import enable_stored_format, require_format_suppo
 from ops.health.assess import assess_health
 from ops.health.inputs import HealthInputs, LocalMetadata, ObservedEtcdState
 from ops.health.keeper_findings import keeper_findings_of
+from ops.keeper.buckets.schemes import read_bucket_schemes
 from ops.keeper.job_status import JobStatuses, read_job_statuses
 from ops.store.clients import Clients
 from ops.store.drive_reports import USABLE_CONDITIONS

@@ -1,7 +1,8 @@
-"""Updates the cluster map's list of the schemes that may have blobs on a drive class.
+"""Updates the cluster map's list of the schemes that may have blobs.
 
-A scheme enters the list when a setting names it. Only a complete count that began under the current
-map removes it, because no blob commits on a class after the map has stopped naming its scheme.
+A scheme enters the list when a setting names it or a count finds it. Only a complete count that began
+under the current map removes it. No blob commits on a drive class after the map has stopped naming
+its scheme. A late upload without a class can, and the next count then adds its scheme again.
 """
 
 import logging
@@ -19,7 +20,7 @@ log = logging.getLogger("ostraka.keeper.repair")
 
 
 class ClassUsage(NamedTuple):
-    """The schemes that a count of all blobs found on drive classes."""
+    """The schemes that a count of all blobs found."""
 
     epoch: int
     """The epoch of the cluster map when the count began."""
@@ -41,13 +42,13 @@ async def record_class_usage(
             raise MapChangeError("the cluster map has changed since the count began")
         return with_counted_schemes(current, usage.schemes, is_complete=usage.is_complete)
 
-    if not known.uses_drive_classes or known.epoch != usage.epoch:
+    if known.epoch != usage.epoch:
         return
     if edit(known).stored_schemes == known.stored_schemes:
         return
     try:
         new = await maps.change(edit)
     except (MapChangeError, OperationFailed) as error:
-        log.info("the schemes on drive classes are recorded after the next count: %s", error)
+        log.info("the stored schemes are recorded after the next count: %s", error)
         return
     on_change(usage.epoch, new.epoch)

@@ -99,15 +99,14 @@ class RedundancyCounter:
         self.coarse: dict[int, BlobTotal] = {}
         self._m = 0
         """The highest parity count of any blob."""
-        self.class_schemes: set[tuple[int, int, str]] = set()
-        """The k, m and drive class of the blobs that are bound to a class."""
+        self.schemes: set[tuple[int, int, str]] = set()
+        """The k, m and drive class of the blobs."""
         self.is_complete = True
-        """Whether `add` has been given every blob so far, so that `class_schemes` lacks none."""
+        """Whether `add` has been given every blob so far, so that `schemes` lacks none."""
 
     def add(self, blob: LocatedBlob) -> None:
         self._m = max(self._m, blob.ref.m)
-        if drive_class := drive_class_of(blob.ref.blob):
-            self.class_schemes.add((blob.ref.k, blob.ref.m, drive_class))
+        self.schemes.add((blob.ref.k, blob.ref.m, drive_class_of(blob.ref.blob)))
         one = BlobTotal(1, blob.ref.size_bytes)
         places = self._drive_bitmasks_of(blob)
         if places in self.held or len(self.held) < self._sets_max:
@@ -182,7 +181,7 @@ class ToleranceCounts:
         self.damaged = 0
         """The number of records that the last count could not decode. A shard scan repairs them."""
         self.class_usage: ClassUsage | None = None
-        """The usage of drive classes that the last count found."""
+        """The schemes and drive classes that the last count found, until they are in the map."""
         self._newest: RedundancyCounter | None = None
         self._began_at = 0.0
         self._recount_at = 0.0
@@ -190,7 +189,7 @@ class ToleranceCounts:
 
     def store_scan_result(self, counter: RedundancyCounter, began: float, epoch: int) -> None:
         """Store the result of a scan that started at the monotonic time `began`, in map `epoch`."""
-        schemes = frozenset(Scheme(k, m, drive_class=name) for k, m, name in counter.class_schemes)
+        schemes = frozenset(Scheme(k, m, drive_class=name) for k, m, name in counter.schemes)
         self.class_usage = ClassUsage(epoch, schemes, counter.is_complete)
         now = self._clock.monotonic()
         self._newest, self._cached_totals = counter, None
@@ -237,5 +236,5 @@ class ToleranceCounts:
                 "lost" if left == LOST else str(left): BlobAmount(amount.blobs, amount.size_bytes)
                 for left, amount in self._cached_totals[1].items()
             },
-            class_schemes=sorted(self._newest.class_schemes) or msgspec.UNSET,
+            class_schemes=sorted(one for one in self._newest.schemes if one[2]) or msgspec.UNSET,
         )

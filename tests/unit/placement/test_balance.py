@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from placement import partition_tables
 from placement.balance import balance_map, measure_imbalance, rebalance_with_drives
-from placement.cluster_map import ClusterMap, DriveState, MapDrive
+from placement.cluster_map import NEWEST_FORMAT, ClusterMap, DriveState, MapDrive
 from placement.fair_shares import fair_shares
 from placement.hashing import NUMPY_DRIVES_MIN, DriveRanking, Placement
 from placement.ids import BlobId, DriveId, Epoch, Partition, Slot
@@ -144,8 +144,8 @@ def test_seventh_equal_node_receives_a_seventh_of_the_data(partitions: int) -> N
 
 def test_map_stays_readable_by_0_1_0_until_an_operator_balances_it() -> None:
     made = cluster_of(8, 8, 1, Scheme(4, 2))
-    assert made.encode()[0] == 3
-    old = replace(made, binds_fragments=False)
+    assert made.encode()[:2] == bytes([NEWEST_FORMAT - 1, 3])
+    old = replace(made, binds_fragments=False, stored_format=0)
     grown = close_earlier_epochs(add_drives(old, [record(77)]))
     assert grown.encode()[0] == 2
     assert balance(grown).encode()[0] == 3

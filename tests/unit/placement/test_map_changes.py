@@ -199,9 +199,9 @@ def test_growing_a_map_that_is_not_balanced_moves_the_new_drives_share_only(
 
 
 def test_later_versions_may_append_to_the_map() -> None:
-    balanced = cluster()
+    balanced = dataclasses.replace(cluster(), stored_format=0)
     pulls, fields = msgspec.msgpack.decode(balanced.encode()[1:])
-    fields[3] = [[*drive, False, "", 1.0, "later"] for drive in fields[3]]
+    fields[3] = [[*drive, False, "", 1.0, None, "later"] for drive in fields[3]]
     appended = [*fields, [], [], {}, [], 0, [], {"later": 1}]
     later = b"\3" + msgspec.msgpack.encode([pulls, appended, {"later": 1}])
     assert ClusterMap.decode(later) == balanced

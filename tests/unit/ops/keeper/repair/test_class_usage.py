@@ -18,6 +18,7 @@ from tests.support.doubles.memory_metastore import MemoryMetastore
 from tests.support.doubles.repair_cluster import create_filled_cluster
 
 RETIRED, NAMED = Scheme(2, 1, drive_class=SSD), Scheme(4, 2, drive_class=HDD)
+DEFAULT = Scheme(4, 2)
 UNLISTED = Scheme(3, 3, drive_class=HDD)
 
 
@@ -31,6 +32,7 @@ async def test_a_count_updates_the_stored_schemes_only_as_far_as_it_proves() -> 
         (5, {RETIRED, RETIRED.copies, NAMED.copies}, True, {NAMED, RETIRED}),
         (5, {RETIRED.copies}, True, {NAMED, RETIRED.copies}),
         (5, {UNLISTED}, False, {NAMED, RETIRED, UNLISTED}),
+        (5, {DEFAULT.copies, Scheme(5, 1)}, True, {NAMED, Scheme(5, 1)}),
     ):
         usage = ClassUsage(epoch, frozenset(found), is_complete)
         maps, progress = MapStore(MemoryMetastore(FakeClock())), ScanProgress(epoch=5)
@@ -40,8 +42,9 @@ async def test_a_count_updates_the_stored_schemes_only_as_far_as_it_proves() -> 
         await record_class_usage(maps, known, usage, progress.carry_over)
         after, _ = await maps.current()
         assert after is not None
-        assert after.stored_schemes == expected, usage
-        assert after.epoch == progress.epoch == 5 + (expected != before.stored_schemes), usage
+        stored = expected | {DEFAULT}
+        assert after.stored_schemes == stored, usage
+        assert after.epoch == progress.epoch == 5 + (stored != before.stored_schemes), usage
 
 
 async def test_a_count_that_was_resumed_or_met_a_damaged_record_is_incomplete() -> None:
@@ -51,11 +54,11 @@ async def test_a_count_that_was_resumed_or_met_a_damaged_record_is_incomplete() 
     cluster = await create_filled_cluster()
     counts = cluster.repair.scan.redundancy
     await cluster.repair.work()
-    assert counts.class_usage == ClassUsage(1, frozenset(), True)
+    assert counts.class_usage == ClassUsage(1, frozenset([DEFAULT, DEFAULT.copies]), True)
     damaged = Put(keys.current_object_key(BucketId(bytes(8)), b"damaged"), b"\xff")
     await cluster.metastore.txn(Txn((), (damaged,)))
     cluster.clock.seconds += RECOUNT_INTERVAL_SECONDS
     for count in (counts.work, cluster.repair.work):
         counts.class_usage = None
         await count()
-        assert counts.class_usage == ClassUsage(1, frozenset(), False)
+        assert counts.class_usage == ClassUsage(1, frozenset([DEFAULT, DEFAULT.copies]), False)
