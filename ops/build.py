@@ -40,6 +40,7 @@ class Feature(IntEnum):
     RECORDED_REQUESTERS = 2
     EXTENDED_OBJECTS = 3
     LDAP = 3
+    FINISHED_UPGRADE = 4
 
 
 @cache

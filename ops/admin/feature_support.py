@@ -9,13 +9,14 @@ from ops.errors import OperationFailed
 from ops.store.clients import Clients
 from ops.store.map_store import MapStore
 from ops.text.units import join_truncated_names
-from placement.cluster_map import BUCKET_HISTORY_FORMAT, EXTENDED_OBJECTS_FORMAT
+from placement.cluster_map import BUCKET_HISTORY_FORMAT, EXTENDED_OBJECTS_FORMAT, NEWEST_FORMAT
 from placement.membership.records import read_machines
 
 _NAMES_SHOWN_MAX = 10
 _FEATURE_BY_FORMAT = {
     BUCKET_HISTORY_FORMAT: Feature.BUCKET_HISTORY,
     EXTENDED_OBJECTS_FORMAT: Feature.EXTENDED_OBJECTS,
+    NEWEST_FORMAT: Feature.FINISHED_UPGRADE,
 }
 
 

@@ -10,30 +10,44 @@ from typing import Final
 import msgspec
 
 from ops.build import EARLIER_RELEASE_BUILD_ID
-from ops.health.inputs import EmptyDirectory, EtcdMember, LastKnownDriveState, ObservedEtcdState
-from ops.health.restarts import NodeTraffic
+from ops.health.inputs import (
+    NODE_OFFLINE_REASON,
+    EmptyDirectory,
+    EtcdMember,
+    LastKnownDriveState,
+    ObservedEtcdState,
+)
+from ops.health.node_traffic import NodeTraffic
 from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
+from ops.keeper.repair.damage_marks import has_marks
 from ops.keeper.repair.drive_last_seen import LastSeenDrives
 from ops.runtime.process_metrics import MetadataStats
 from ops.store.clients import Clients
 from ops.store.drive_reports import REPORT_TIMEOUT_SECONDS
 from ops.store.empty_directories import EmptyPath
+from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import PeerUnavailable
 from placement.ids import DriveId
 from placement.membership.records import MachineRecord, target_member_count
 from placement.metastore.etcd import AlarmKind, MemberStatus, headroom_bytes
+from placement.metastore.interface import Metastore
 from storage_node.drive.recovery import read_boot_id
-from storage_node.interface import NodeInterface
+from storage_node.interface import WRITABLE, DriveReport, NodeInterface
 
 _CLOCKS_MAX_AGE_SECONDS: Final = 15.0
 
 
 def summarize_etcd(
-    statuses: Sequence[MemberStatus], *, responds: bool, holds_records: bool = True
+    statuses: Sequence[MemberStatus],
+    *,
+    responds: bool,
+    holds_records: bool = True,
+    machines: Mapping[str, str] | None = None,
 ) -> ObservedEtcdState:
     """Summarize the members' statuses. `responds` says whether a linearizable read succeeded.
 
-    Ostraka's write limit applies only while etcd holds the object metadata.
+    Ostraka's write limit applies only while etcd holds the object metadata. `machines` has the
+    members' published machines.
     """
     if not any(status.reachable for status in statuses):
         return ObservedEtcdState(responds=responds)
@@ -44,6 +58,7 @@ def summarize_etcd(
     members = [
         EtcdMember(
             name=status.name,
+            machine=(machines or {}).get(status.name, ""),
             is_online=status.reachable and (status.has_leader or bool(status.error) or not is_led),
             is_voter=not status.learner,
             is_corrupt=status.id in corrupt - {0},
@@ -76,6 +91,20 @@ def count_intended_voters(
     staying = [one for one in machines if one.name in online and not one.leaving]
     members_max = min((one.etcd_members for one in staying if one.etcd_members), default=presumed)
     return target_member_count(len(staying), members_max)
+
+
+async def have_writes_skipped_drives(
+    metastore: Metastore, cluster: ClusterMap, reports: Sequence[DriveReport]
+) -> bool:
+    """Return whether a write may have skipped a working drive. Raises MetastoreUnavailable.
+
+    While a node is offline, nearly every partition has such a mark, so they are not searched.
+    """
+    in_use = {d.drive_id: d.slot for d in cluster.drives if d.state is not DriveState.OUT}
+    unusable = [one for one in reports if one.drive in in_use and one.condition not in WRITABLE]
+    if any(one.reason == NODE_OFFLINE_REASON for one in unusable):
+        return True
+    return await has_marks(metastore, {in_use[one.drive].to_bytes(2, "big") for one in unusable})
 
 
 def key_file_path_if_lost(directory: str, cluster_key: bytes) -> str:

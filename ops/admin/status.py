@@ -10,6 +10,7 @@ from msgspec import UNSET, UnsetType
 from ops.health.inputs import REASONS_WITHOUT_PATH, HealthInputs, ObservedEtcdState
 from ops.health.problems import Code, problem
 from ops.health.result import Health, State, Tolerance
+from ops.health.stored_format import FormatStatus, format_status
 from ops.keeper.job_status import JobStatuses
 from ops.runtime.process_metrics import MetadataStats
 from placement.cluster_map import DriveState
@@ -83,6 +84,8 @@ class StatusResponse(msgspec.Struct, frozen=True, kw_only=True):
     """The name of the recovery speed, or "" if it is unknown."""
     records: RecordsStatus | None = None
     """The status of a cluster's metadata store. Null under `ostraka serve`, or if unknown."""
+    format: FormatStatus | None = None
+    """The stored format. Null while the metadata cannot be read."""
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> "StatusResponse":
@@ -121,6 +124,7 @@ def status_response(status: Status) -> StatusResponse:
         health=health,
         recovery_speed=status.recovery_speed.value if status.recovery_speed else "",
         records=_metastore_status(status),
+        format=format_status(inputs),
     )
 
 

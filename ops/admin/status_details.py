@@ -76,6 +76,8 @@ def status_details(response: StatusResponse, now_seconds: float) -> Iterator[tup
         yield "recovery speed", speed
     if response.records:
         yield "records", metastore_text(response.records)
+    if stored := response.format:
+        yield "format", f"{stored.number}. Release {stored.oldest_release} or newer opens it."
     if jobs.scrub:
         yield _JOB_LABELS["scrub"], scrub_text(jobs.scrub)
     if jobs.snapshot:

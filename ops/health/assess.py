@@ -19,6 +19,8 @@ from ops.health.history_rules import history_problems
 from ops.health.inputs import HealthInputs, ObservedEtcdState
 from ops.health.problems import KINDS, Code, Effect
 from ops.health.result import Health, Problem, Severity, State, Tolerance
+from ops.health.stopping.evidence import gather_stop_evidence
+from ops.health.stopping.machine_rules import machine_problems
 from ops.health.system_rules import (
     clock_jump_problems,
     clock_problems,
@@ -86,6 +88,9 @@ def assess_health(inputs: HealthInputs) -> Health:
         *history_problems(inputs, cluster, drives),
         *request_problems(inputs),
     ]
+    if isinstance(inputs.metadata, ObservedEtcdState):
+        is_otherwise_ok = not any(KINDS[problem.code].effect for problem in problems)
+        problems += machine_problems(gather_stop_evidence(inputs), is_otherwise_ok=is_otherwise_ok)
     proven = tolerance_if_restarted_drives_are_lost(inputs, cluster, drives, tolerance.drives)
     proven_tolerance = msgspec.structs.replace(tolerance, drives=proven)
     health = _build_health(

@@ -151,6 +151,16 @@ def _drive_removal_problems(
     if unfinished := [drive for drive in draining if drive not in emptied]:
         shards = sum(drive.summary.shards for drive in unfinished)
         yield problem(Code.DRIVES_DRAINING, drives=unfinished, shards=shards)
+        widest, left = cluster.widest_stored_scheme, _count_remaining_drives(cluster, ())
+        if shards and left < widest.width:
+            yield problem(
+                Code.DRAIN_BLOCKED,
+                drives=unfinished,
+                command=admin_command(inputs, "drive", "add", _short_ids(unfinished)[0]),
+                left=left,
+                needed=widest.width,
+                scheme=str(widest),
+            )
     elif cluster.open_epochs:
         yield problem(Code.SHARDS_MOVING)
     rebuilt = [

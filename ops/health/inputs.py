@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from gateway.metadata.slow_hardware import SlowHardwareRecord
 from ops.canary.result import CanaryResult
 from ops.health.keeper_findings import KeeperFindings
-from ops.health.restarts import NodeTraffic
+from ops.health.node_traffic import NodeTraffic
 from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.keeper.writer_reports import WriterReport
 from ops.store.time.rules import StoreTime
@@ -66,6 +66,8 @@ class EtcdMember:
     """One member of etcd. Under `ostraka up` its name is the name of its machine."""
 
     name: str
+    machine: str = ""
+    """The physical machine, if the member has published one."""
     is_online: bool = True
     """Whether the member responds and is in contact with the leader."""
     is_voter: bool = True
@@ -167,6 +169,8 @@ class HealthInputs:
     lacks_gateway: bool = False
     """Whether a cluster's nodes report that no gateway is connected to them."""
     traffic: Mapping[str, NodeTraffic] = field(default_factory=dict)
+    has_skipped_drives: bool = False
+    """Whether a write may have skipped a working drive since the last shard scan began."""
     failed_reads: int = 0
     """The number of client reads at this gateway in the last minute that found too few intact
     shards although all drives were online.

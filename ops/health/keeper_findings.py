@@ -30,6 +30,8 @@ class KeeperFindings:
     """
     written_off_slots: frozenset[int] = frozenset()
     """The map indexes of failed drives, which the last scan did not count toward redundancy."""
+    is_scan_due: bool = False
+    missing_shards: int = 0
     repairs_pending: int = 0
     scan_objects_left: int = 0
     scan_eta_seconds: float = 0.0
@@ -63,6 +65,8 @@ def keeper_findings_of(jobs: JobStatuses) -> KeeperFindings:
         verified_slots=frozenset(repair.covered_slots),
         scanned_runs=repair.scanned_runs,
         written_off_slots=frozenset(repair.written_off_slots),
+        is_scan_due=repair.due,
+        missing_shards=repair.missing,
         repairs_pending=repair.pending + (jobs.reencoding.pending if jobs.reencoding else 0),
         scan_objects_left=int(repair.left or 0),
         scan_eta_seconds=repair.eta_seconds or 0.0,

@@ -54,6 +54,10 @@ class Code(StrEnum):
     NO_REDUNDANCY_LEFT = auto()
     ETCD_MEMBER_DOWN = auto()
     ETCD_VOTERS_MISSING = auto()
+    ZONES_COST_MACHINE = auto()
+    DRIVES_SHARE_MACHINE = auto()
+    ETCD_MEMBERS_SHARE_MACHINE = auto()
+    DRAIN_BLOCKED = auto()
     POSTGRES_ONLY_ARCHIVER = auto()
     POSTGRES_LAST_STANDBY = auto()
     METADATA_WRITER_FAILS = auto()
@@ -97,12 +101,16 @@ class Code(StrEnum):
     GATEWAYS_CONNECTING = auto()
     NOT_SCANNED_YET = auto()
     REPAIRING = auto()
+    RESTART_MUST_WAIT = auto()
     DRIVES_REMOVABLE = auto()
     WEAKER_OBJECTS = auto()
+    SINGLE_MACHINE = auto()
+    SCHEME_NEEDS_MORE_MACHINES = auto()
     DRIVE_CLASS_CONCENTRATED = auto()
     SHARDS_DAMAGED = auto()
     ORPHANS_SET_ASIDE = auto()
     NO_RECORD_CHECKSUMS = auto()
+    UPGRADE_UNFINISHED = auto()
     METADATA_MOVING = auto()
     POSTGRES_NOT_IN_USE = auto()
     POSTGRES_SINGLE_SERVER = auto()
@@ -143,6 +151,8 @@ _POSTGRES_NOTE = ProblemKind(_INFO, _NONE, _POSTGRES_CHECK, "postgresql.md")
 _CLASS_OUTAGE = ProblemKind(_CRITICAL, _DEGRADED, "drives", "OstrakaDriveClassUnavailable")
 _CLASS_SHORTAGE = ProblemKind(_WARNING, _NONE, "drives", "OstrakaDriveClassDegraded")
 _CLOCK_JUMP = ProblemKind(_WARNING, _NONE, "clocks", "OstrakaClockJumped")
+_LAYOUT_FAULT = ProblemKind(_WARNING, _DEGRADED, "drives", "maintenance.md")
+_LAYOUT_NOTE = ProblemKind(_INFO, _NONE, "drives", "maintenance.md")
 _LDAP_FAULT = ProblemKind(_WARNING, _NONE, "settings", "OstrakaLdapSyncFails")
 
 KINDS: Final[dict[str, ProblemKind]] = {
@@ -193,6 +203,13 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.NO_REDUNDANCY_LEFT: ProblemKind(_CRITICAL, _DEGRADED, "drives", "OstrakaToleranceGone"),
     Code.ETCD_MEMBER_DOWN: ProblemKind(_WARNING, _DEGRADED, "etcd", "OstrakaEtcdMemberDown"),
     Code.ETCD_VOTERS_MISSING: ProblemKind(_WARNING, _DEGRADED, "etcd", "etcd.md"),
+    Code.ZONES_COST_MACHINE: _LAYOUT_FAULT,
+    Code.DRIVES_SHARE_MACHINE: _LAYOUT_FAULT,
+    Code.ETCD_MEMBERS_SHARE_MACHINE: _LAYOUT_FAULT._replace(check="etcd"),
+    Code.SINGLE_MACHINE: _LAYOUT_NOTE,
+    Code.SCHEME_NEEDS_MORE_MACHINES: _LAYOUT_NOTE,
+    Code.RESTART_MUST_WAIT: _LAYOUT_NOTE._replace(effect=_DEGRADED),
+    Code.DRAIN_BLOCKED: ProblemKind(_WARNING, _DEGRADED, "drives", "drives.md"),
     Code.POSTGRES_ONLY_ARCHIVER: _POSTGRES_RISK,
     Code.POSTGRES_LAST_STANDBY: _POSTGRES_RISK,
     Code.METADATA_WRITER_FAILS: _POSTGRES_RISK._replace(effect=_DEGRADED),
@@ -240,6 +257,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.SHARDS_DAMAGED: ProblemKind(_INFO, _NONE, "drives", "OstrakaShardsDamaged"),
     Code.ORPHANS_SET_ASIDE: ProblemKind(_INFO, _NONE, "space", "orphans.md"),
     Code.NO_RECORD_CHECKSUMS: ProblemKind(_INFO, _NONE, "etcd", "upgrade.md"),
+    Code.UPGRADE_UNFINISHED: ProblemKind(_INFO, _NONE, "versions", "upgrade.md"),
     Code.METADATA_MOVING: _POSTGRES_NOTE,
     Code.POSTGRES_NOT_IN_USE: _POSTGRES_NOTE,
     Code.POSTGRES_SINGLE_SERVER: _POSTGRES_NOTE,

@@ -4,12 +4,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from statistics import median_low
 from typing import Final
 
-from ops.build import EARLIER_RELEASE_BUILD_ID
+from ops.build import EARLIER_RELEASE_BUILD_ID, Feature, supports_feature
+from ops.health.drive_rules import admin_command
 from ops.health.inputs import HealthInputs, LocalMetadata, ObservedEtcdState
+from ops.health.node_traffic import nodes_awaiting_gateways
 from ops.health.problems import Code, problem
 from ops.health.readiness import SIGNATURE_SKEW_SECONDS_MAX
-from ops.health.restarts import nodes_awaiting_gateways
 from ops.health.result import Problem
+from ops.health.stored_format import format_status
 from ops.keeper.job_status import LdapSyncStatus
 from ops.store.time.rules import SECOND_NS, StoreTime
 from ops.text.units import join_truncated_names
@@ -172,15 +174,20 @@ def version_problems(inputs: HealthInputs) -> Iterator[Problem]:
             for build in builds
         ]
         yield problem(Code.MIXED_VERSIONS, versions="; ".join(groups))
-    elif EARLIER_RELEASE_BUILD_ID in builds:
+        return
+    if EARLIER_RELEASE_BUILD_ID in builds:
         return  # the upgrade has not begun
-    elif inputs.database.holds_records:
-        return  # PostgreSQL has checksums of its own
-    elif (
-        isinstance(metadata, ObservedEtcdState) and metadata.responds and not metadata.has_checksums
+    if (
+        isinstance(metadata, ObservedEtcdState)
+        and metadata.responds
+        and not metadata.has_checksums
+        and not inputs.database.holds_records  # PostgreSQL has checksums of its own
     ):
         command = ("ostraka", "admin", "metadata", "add-checksums")
         yield problem(Code.NO_RECORD_CHECKSUMS, command=command)
+    is_upgraded = all(supports_feature(build, Feature.FINISHED_UPGRADE) for build in builds)
+    if is_upgraded and (stored := format_status(inputs)) and not stored.is_upgrade_finished:
+        yield problem(Code.UPGRADE_UNFINISHED, command=admin_command(inputs, "upgrade", "finish"))
 
 
 def join_names(names: Iterable[str]) -> str:

@@ -41,14 +41,19 @@ def placement_margins(
     return FailureMargins(drives, max(margins.machines, floor), max(margins.zones, floor))
 
 
-def _locations_of(inputs: HealthInputs, cluster: ClusterMap) -> list[DriveLocation]:
-    """Return where the drives in use are registered, or else where the map has them."""
-    now = {record.drive: (record.zone, record.host) for record in inputs.registered_drives}
+def locate_drives(inputs: HealthInputs, cluster: ClusterMap) -> list[DriveLocation]:
+    """Return the physical machine and zone in which each drive is registered, or else mapped."""
+    now = {one.drive: (one.zone, one.machine or one.host) for one in inputs.registered_drives}
     return [
         DriveLocation(drive.drive_id, *now.get(drive.drive_id, (drive.zone, drive.host)))
         for drive in cluster.drives
-        if drive.state is not DriveState.OUT
     ]
+
+
+def _locations_of(inputs: HealthInputs, cluster: ClusterMap) -> list[DriveLocation]:
+    """Return the locations of the drives in use."""
+    places = zip(cluster.drives, locate_drives(inputs, cluster), strict=True)
+    return [location for drive, location in places if drive.state is not DriveState.OUT]
 
 
 def drive_loss_margin_for_restart(cluster: ClusterMap, drives: Sequence[Drive]) -> int:
@@ -97,7 +102,8 @@ def compute_failure_tolerance(
     zones = of_domains(margins.zones, len({place.zone for place in in_use}))
     if (quorum := metadata.quorum_margin) is not None:
         zone_of = {place.host: place.zone for place in in_use}
-        machines = _cap_by_etcd_quorum(machines, metadata, quorum, {host: host for host in hosts})
+        known = hosts | {member.machine for member in metadata.members if member.machine}
+        machines = _cap_by_etcd_quorum(machines, metadata, quorum, {host: host for host in known})
         zones = _cap_by_etcd_quorum(zones, metadata, quorum, zone_of)
     return Tolerance(drives=spare, machines=machines, zones=zones, etcd_members=quorum)
 
@@ -134,12 +140,12 @@ def _cap_by_etcd_quorum(
 ) -> int | None:
     """Cap `margin` at the number of machines or zones that can fail before etcd loses its quorum.
 
-    Only etcd members that run on the storage machines count.
+    Only etcd members on the machines in `domain_of` count.
     """
     if margin is None:
         return None
-    voters = [m.name for m in etcd.members if m.is_voter and m.is_online and m.name in domain_of]
-    domains = [domain_of[name] for name in voters]
+    voters = [m.machine or m.name for m in etcd.members if m.is_voter and m.is_online]
+    domains = [domain_of[machine] for machine in voters if machine in domain_of]
     for lost, members in enumerate(sorted(map(domains.count, set(domains)), reverse=True)):
         quorum -= members
         if quorum < 0:

@@ -26,7 +26,7 @@ PROMISES_IN_PROSE = {
     ("etcd.md", "No majority"),
     ("upgrade.md", "Machines of `ostraka up`"),
     ("upgrade.md", "A manually configured cluster"),
-    ("upgrade.md", "Finish a cluster's upgrade"),
+    ("upgrade.md", "A cluster from 0.1.0"),
     ("upgrade.md", "Programs written for an earlier release keep working"),
     ("from-one-machine.md", "From one machine to a cluster"),
     ("from-one-machine.md", "Migrating into your own etcd"),

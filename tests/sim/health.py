@@ -6,12 +6,15 @@ shards that are really on the drives.
 """
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from gateway.metadata import keys
 from ops.admin.drives.views import cluster_drive_reports
+from ops.admin.observations import have_writes_skipped_drives
 from ops.canary.canary import Canary
+from ops.canary.result import CanaryResult
 from ops.health import assess
 from ops.health.inputs import HealthInputs, ObservedDatabase, ObservedEtcdState
 from ops.health.keeper_findings import keeper_findings_of
@@ -130,14 +133,16 @@ class HealthWatch:
             if self._canary is None or self._canary[0] is not gateway:
                 self._canary = gateway, Canary(clients)
                 self._canary[1].start()
-            return assess.assess_health(await _observe(clients, self._canary[1]))
+            return assess.assess_health(await observe(clients, self._canary[1].result))
 
         task = gateway.process.start(assess_there())
         await asyncio.wait([task], timeout=SETTLE_SECONDS)
         return task.result() if task.done() and not task.cancelled() else None
 
 
-async def _observe(clients: Clients, canary: Canary) -> HealthInputs:
+async def observe(
+    clients: Clients, canary_result: Callable[[], CanaryResult] = CanaryResult
+) -> HealthInputs:
     """Collect what `ClusterDeployment` collects, except for etcd's members, clocks and versions."""
     assert clients.member is not None
     try:
@@ -149,20 +154,27 @@ async def _observe(clients: Clients, canary: Canary) -> HealthInputs:
             map=clients.topology.map,
             earlier_maps=clients.topology.earlier_maps,
             reports=await cluster_drive_reports(clients),
-            canary=canary.result(),
+            canary=canary_result(),
         )
     reports = await cluster_drive_reports(clients)
+    try:
+        has_skipped_drives = await have_writes_skipped_drives(
+            clients.metastore, clients.topology.map, reports
+        )
+    except MetastoreUnavailable:
+        has_skipped_drives = True
     return HealthInputs(
         metadata=ObservedEtcdState(),
         map=clients.topology.map,
         earlier_maps=clients.topology.earlier_maps,
         reports=reports,
         keeper=keeper_findings_of(jobs),
+        has_skipped_drives=has_skipped_drives,
         registered_drives=list(clients.member.view.drives.values()),
         node_runs=NodeProcessIds.from_records(
             clients.member.view.nodes, clients.member.view.drives
         ),
-        canary=canary.result(),
+        canary=canary_result(),
     )
 
 

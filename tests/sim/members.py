@@ -76,9 +76,12 @@ class SimNode:
         boot_id: str,
         record_run: bytes,
         ledger: Ledger,
+        zone: str = "",
+        machine: str = "",
     ) -> None:
         self.process = process
         self.host = host
+        self._zone, self._machine = zone, machine
         self.files = MountedFiles(process, dict(disks))
         self.node: WatchedNode | None = None
         self._ledger = ledger
@@ -105,7 +108,8 @@ class SimNode:
             name=self.host,
             address=self.host,
             host=self.host,
-            zone="",
+            zone=self._zone,
+            machine=self._machine,
             run=self._run,
             started_ms=process.now_ms(),
         )

@@ -69,7 +69,7 @@ def run_seed(
     `patient` keeps the full time limit for settling, for patches that are not expected to fail. Use
     a separate process, because the tasks of killed processes are never freed.
     """
-    with tempfile.TemporaryDirectory(prefix="ostraka-sim-", dir=_tmpfs_directory()) as directory:
+    with tempfile.TemporaryDirectory(prefix="ostraka-sim-", dir=tmpfs_directory()) as directory:
         loop = VirtualLoop()
         asyncio.set_event_loop(loop)
         world = World(loop, Path(directory), seed, operations)
@@ -79,7 +79,7 @@ def run_seed(
         world.settle_seconds = SETTLE_SECONDS if waits else MUTATED_SETTLE_SECONDS
         if mutate is not None:
             mutate(world)
-        return _run_to_result(world, _run_random_workload(world, checks_health=mutate is None))
+        return run_to_result(world, _run_random_workload(world, checks_health=mutate is None))
 
 
 def require_passed(result: RunResult) -> None:
@@ -92,7 +92,7 @@ def require_passed(result: RunResult) -> None:
 def run_scenario(name: str, mutate: Callable[[World], None] | None = None) -> RunResult:
     """Run a scripted scenario instead of a random workload. Use a separate process."""
     script = SCENARIOS[name]
-    with tempfile.TemporaryDirectory(prefix="ostraka-sim-", dir=_tmpfs_directory()) as directory:
+    with tempfile.TemporaryDirectory(prefix="ostraka-sim-", dir=tmpfs_directory()) as directory:
         loop = VirtualLoop()
         asyncio.set_event_loop(loop)
         world = World(loop, Path(directory), 0, 0, script.shape)
@@ -107,10 +107,10 @@ def run_scenario(name: str, mutate: Callable[[World], None] | None = None) -> Ru
         world.settle_seconds = MUTATED_SETTLE_SECONDS
         if mutate is not None:
             mutate(world)
-        return _run_to_result(world, _run_script(world, script))
+        return run_to_result(world, _run_script(world, script))
 
 
-def _run_to_result(world: World, main: Coroutine[Any, Any, None]) -> RunResult:
+def run_to_result(world: World, main: Coroutine[Any, Any, None]) -> RunResult:
     error = ""
     try:
         world.loop.run_until_complete(main)
@@ -136,7 +136,7 @@ def _run_to_result(world: World, main: Coroutine[Any, Any, None]) -> RunResult:
 
 def run_drive_seed(seed: int, mutate: Callable[[], None] | None = None) -> RunResult:
     """Run one seed of the single-drive simulation, which does not count operations or faults."""
-    with tempfile.TemporaryDirectory(prefix="ostraka-sim-", dir=_tmpfs_directory()) as directory:
+    with tempfile.TemporaryDirectory(prefix="ostraka-sim-", dir=tmpfs_directory()) as directory:
         if mutate is not None:
             mutate()
         error = ""
@@ -174,7 +174,7 @@ _unfinished_loops: list[VirtualLoop] = []
 """Collecting a loop would run the `finally` clauses of its killed processes."""
 
 
-def _tmpfs_directory() -> str | None:
+def tmpfs_directory() -> str | None:
     return "/dev/shm" if Path("/dev/shm").is_dir() else None
 
 

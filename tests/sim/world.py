@@ -8,6 +8,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 import gateway.objects.content.compressed
 import gateway.objects.store
@@ -52,6 +53,14 @@ FAULTS_MIN = 22
 """Clients keep working until at least this many faults have been injected."""
 
 
+class HostShape(NamedTuple):
+    """A node's number of drives and where it runs."""
+
+    drives: int
+    zone: str = ""
+    machine: str = ""
+
+
 @dataclass(frozen=True, slots=True)
 class Shape:
     """The size of the cluster and of its workload."""
@@ -63,6 +72,8 @@ class Shape:
     clients: int
     keys: int
     operations: int
+    hosts: tuple[HostShape, ...] = ()
+    """A description of each node, if they are not all alike."""
 
 
 def shape_of(seed: int, operations: int) -> Shape:
@@ -115,6 +126,8 @@ class World:
         self.disks: dict[str, Disk] = {}
         self.mounts: dict[str, list[str]] = {}
         """The names of the disks on each host."""
+        hosts = self.shape.hosts or [HostShape(self.shape.drives_per_node)] * self.shape.nodes
+        self.hosts = {f"node{number}": one for number, one in enumerate(hosts)}
         self.boots: collections.Counter[str] = collections.Counter()
         self.nodes: dict[str, SimNode] = {}
         self.gateways: list[SimGateway] = []
@@ -172,10 +185,9 @@ class World:
         buckets.
         """
         shape = self.shape
-        for number in range(shape.nodes):
-            host = f"node{number}"
+        for host, own in self.hosts.items():
             self.mounts[host] = []
-            for _ in range(shape.drives_per_node):
+            for _ in range(own.drives):
                 self.add_disk(host)
             self.start_node(host)
         for node in self.nodes.values():
@@ -218,6 +230,7 @@ class World:
     def start_node(self, host: str) -> None:
         """Start a new node process on `host`. The boot ID changes only after a power cut."""
         run = f"{host} run {self.random.randrange(1 << 30)}".encode()
+        place = self.hosts.get(host, HostShape(0))
         self.nodes[host] = SimNode(
             self.process(host),
             self.network,
@@ -227,6 +240,8 @@ class World:
             boot_id=f"{host} boot {self.boots[host]}",
             record_run=run,
             ledger=self.ledger,
+            zone=place.zone,
+            machine=place.machine,
         )
 
     def start_gateway(self, number: int) -> SimGateway:

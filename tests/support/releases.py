@@ -9,6 +9,8 @@ ROOT = Path(__file__).parents[2]
 RELEASES = ("b2b7d5b", "5d71307a", "3b6c4af5")
 """The commits of the earlier releases, oldest first."""
 LAST_RELEASE = RELEASES[-1]
+ROLLBACK_RELEASE = "15f81247"
+"""The commit of 0.3.0, to which a store can return until its upgrade is finished."""
 
 
 def extract_release(commit: str, directory: Path, *paths: str) -> Path:

@@ -23,6 +23,7 @@ from ops.admin.api import (
     drives,
     identities,
     ldap,
+    maintenance,
     rate_limits,
     targets,
 )
@@ -41,6 +42,7 @@ ROUTERS: Final = (
     deleted_buckets.router,
     compression.router,
     ldap.router,
+    maintenance.router,
     rate_limits.router,
     _schema_router,
 )

@@ -1,7 +1,7 @@
 """The one backend of the admin API, for `serve`, gateways and keepers."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from ops.admin.backend.deployment import Deployment
@@ -12,12 +12,14 @@ from ops.admin.bucket_history.rewinds import RewindService
 from ops.admin.bucket_history.settings import BucketHistoryService
 from ops.admin.limits import QuotaService, largest_buckets
 from ops.admin.lost_objects import LostObjectFinder
+from ops.admin.maintenance.stopping import StopAnswer, answer_ok_to_stop
 from ops.admin.object_locate import ShardLocator
 from ops.admin.rate_limits import RateLimitService
 from ops.admin.status import Status
 from ops.canary.result import CanaryResult
 from ops.config.process_settings import ProcessSettings
 from ops.health.assess import assess_health
+from ops.health.inputs import HealthInputs
 from ops.monitoring.metrics import DriveCounts, StoreCounts
 from ops.runtime.process_metrics import ProcessMonitor
 from ops.store.clients import Clients
@@ -78,6 +80,14 @@ class AdminBackend:
         async with self._assess_lock:
             health = await asyncio.to_thread(assess_health, inputs)
         return Status(inputs, health, jobs, space, self._recovery_speed())
+
+    async def check_ok_to_stop(self, machines: Sequence[str]) -> StopAnswer:
+        """Return whether these machines may stop now. Raises AdminError for an unknown name."""
+
+        async def observe() -> HealthInputs:
+            return (await self.status()).inputs
+
+        return await answer_ok_to_stop(observe, self.clients.clock, machines)
 
     def _recovery_speed(self) -> RecoverySpeed:
         return parse_recovery_speed(self.clients.metadata.quotas.settings.recovery_speed)

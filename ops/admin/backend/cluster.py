@@ -1,7 +1,7 @@
 """Observes a cluster through etcd, its nodes and the progress that its keepers publish."""
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
@@ -18,6 +18,7 @@ from ops.admin.observations import (
     count_intended_voters,
     describe_empty_drive_directories,
     etcd_database_sizes,
+    have_writes_skipped_drives,
     last_known_drive_states,
     summarize_etcd,
 )
@@ -35,6 +36,7 @@ from ops.store.clients import Clients
 from ops.store.metadata_age import read_metadata_state
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.membership.conflicts import NameConflict, read_name_conflicts
+from placement.membership.machines import read_member_machines
 from placement.membership.movable_records import EtcdOrPostgresMetastore
 from placement.membership.records import CLUSTER, MachineRecord, read_machines
 from placement.metastore.etcd.store import EtcdMetastore
@@ -49,6 +51,7 @@ class _PublishedStatus(NamedTuple):
     last_seen: LastSeenDrives
     machines: Collection[MachineRecord] = ()
     name_conflicts: Sequence[NameConflict] = ()
+    member_machines: Mapping[str, str] | None = None
 
 
 class ClusterDeployment:
@@ -94,11 +97,16 @@ class ClusterDeployment:
             self.reports(),
             self._surveyor.survey(),
         )
-        jobs, last_seen, machines, name_conflicts = records or _PublishedStatus(JobStatuses(), {})
+        published = records or _PublishedStatus(JobStatuses(), {})
+        jobs, last_seen, machines, name_conflicts, member_machines = published
+        has_skipped_drives = True
         keeper, etcd_responds = keeper_findings_of(jobs), records is not None
         if etcd_responds and database.responds:
             try:
                 keeper = await self._with_current_deletion_hold(keeper)
+                has_skipped_drives = await have_writes_skipped_drives(
+                    self._clients.metastore, self._clients.topology.map, reports
+                )
             except MetastoreUnavailable:
                 if database.holds_records:
                     database = replace(database, responds=False)
@@ -108,7 +116,10 @@ class ClusterDeployment:
         runs = NodeProcessIds.from_records(member.view.nodes, member.view.drives)
         placed = {drive.drive_id for drive in self._clients.topology.map.drives}
         etcd = summarize_etcd(
-            statuses, responds=etcd_responds, holds_records=not database.holds_records
+            statuses,
+            responds=etcd_responds,
+            holds_records=not database.holds_records,
+            machines=member_machines,
         )
         serves_requests = database.responds if database.holds_records else etcd_responds
         inputs = HealthInputs(
@@ -132,6 +143,7 @@ class ClusterDeployment:
             versions=survey.versions,
             lacks_gateway=survey.lacks_gateway,
             traffic=survey.traffic,
+            has_skipped_drives=has_skipped_drives,
         )
         if not database.holds_records:
             return DeploymentObservation(inputs, jobs, etcd_database_sizes(statuses))
@@ -201,6 +213,7 @@ class ClusterDeployment:
                 await read_last_seen(membership),
                 (await read_machines(membership)).values(),
                 await read_name_conflicts(membership),
+                await read_member_machines(membership),
             )
         except MetastoreUnavailable:
             return None

@@ -3,12 +3,14 @@
 import asyncio
 import contextlib
 import os
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.backend.cluster import ClusterDeployment
 from ops.admin.backend.database import DatabaseObserver
+from ops.admin.errors import AdminError
 from ops.admin.observations import summarize_etcd
 from ops.admin.status import Status, StatusResponse, status_response
 from ops.canary.canary import Canary
@@ -17,6 +19,7 @@ from ops.cli.admin.cluster_gateway import selected_cluster
 from ops.cli.admin.direct import run
 from ops.config.environment import ROOT_ACCESS_KEY, ROOT_ACCESS_KEY_FILE
 from ops.config.process_settings import ClusterSettings, ProcessSettings
+from ops.errors import OperationFailed, convert_errors
 from ops.health.assess import assess_health
 from ops.health.inputs import HealthInputs, ObservedDatabase
 from ops.runtime.process_metrics import ProcessMonitor
@@ -30,6 +33,8 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 _QUORUM_TIMEOUT_SECONDS: Final = 5.0
 """How long to wait for a read from etcd. This is long enough to elect a new leader."""
 _RETRY_SECONDS: Final = 0.5
+
+T = TypeVar("T")
 
 
 def local_cluster(url: str, directory: Path | None) -> ClusterSettings | None:
@@ -46,19 +51,35 @@ def read_status(settings: ClusterSettings) -> StatusResponse:
     async def work() -> StatusResponse:
         if outage := await _probe_for_metadata_outage(settings):
             return status_response(outage)
-        async with cluster_session(settings) as clients:
-            own = ProcessSettings(role="admin", cluster_key=settings.cluster_key, cluster=settings)
-            canary = Canary(clients)
-            deployment = ClusterDeployment(clients)
-            backend = AdminBackend(own, clients, deployment, ProcessMonitor("admin"), canary.result)
-            try:
-                await canary.run_once()
-                return status_response(await backend.status())
-            finally:
-                await canary.close()
-                await deployment.close()
+        async with _open_backend(settings) as (backend, canary):
+            await canary.run_once()
+            return status_response(await backend.status())
 
     return run(work())
+
+
+def run_with_backend(settings: ClusterSettings, work: Callable[[AdminBackend], Awaitable[T]]) -> T:
+    """Call a cluster's admin backend in this process. Raises OperationFailed."""
+
+    async def connected() -> T:
+        async with _open_backend(settings) as (backend, _):
+            return await work(backend)
+
+    with convert_errors(AdminError, to=OperationFailed):
+        return run(connected())
+
+
+@contextlib.asynccontextmanager
+async def _open_backend(settings: ClusterSettings) -> AsyncIterator[tuple[AdminBackend, Canary]]:
+    async with cluster_session(settings) as clients:
+        own = ProcessSettings(role="admin", cluster_key=settings.cluster_key, cluster=settings)
+        canary, deployment = Canary(clients), ClusterDeployment(clients)
+        backend = AdminBackend(own, clients, deployment, ProcessMonitor("admin"), canary.result)
+        try:
+            yield backend, canary
+        finally:
+            await canary.close()
+            await deployment.close()
 
 
 def read_status_if_metadata_down(settings: ClusterSettings) -> Status | None:

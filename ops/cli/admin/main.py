@@ -24,6 +24,7 @@ from ops.cli.admin.bucket_history import changes, deleted, rewind
 from ops.cli.admin.bucket_history import settings as history
 from ops.cli.admin.ldap import commands as ldap
 from ops.cli.admin.ldap import keys as ldap_keys
+from ops.cli.admin.maintenance import commands as maintenance
 from ops.cli.admin.options import command
 from ops.cli.admin.rate_limits.commands import limit_app
 from ops.cli.errors import ErrorReportingGroup
@@ -41,6 +42,7 @@ for name, function in (
     ("key", cluster.key),
     ("migrate", migrate.migrate),
     ("status", status.status),
+    ("ok-to-stop", maintenance.ok_to_stop),
     ("trace", requests.trace),
     ("top", requests.top),
     ("doctor", doctor.doctor),
@@ -87,5 +89,6 @@ for name, group in (
     ("remote", targets.remote_app),
     ("backup", backup.backup_app),
     ("clock", doctor.clock_app),
+    ("upgrade", maintenance.upgrade_app),
 ):
     admin.add_typer(group, name=name)

@@ -36,7 +36,7 @@ from placement.runtime.clock import SystemClock
 
 WATCH_INTERVAL_SECONDS = 2.0
 _PROBLEMS_MAX = 20
-_COMMAND_GROUPS_ACCEPTING_URL = ("drive", "object")
+_COMMAND_GROUPS_ACCEPTING_URL = ("drive", "object", "upgrade")
 """The command groups that accept `--url` and `--dir` for a cluster. The others find etcd through
 the environment.
 """

@@ -76,6 +76,10 @@ EXAMPLES: Final = {
     "admin status": """
         ostraka admin status
         ostraka admin status --dir /srv/ostraka --watch""",
+    "admin ok-to-stop": """
+        # Reboot a machine as soon as that is safe
+        ostraka admin ok-to-stop m2 --wait 1h && ssh m2 reboot""",
+    "admin upgrade finish": "ostraka admin upgrade finish",
     "admin trace": """
         # Server errors
         ostraka admin trace --status 5

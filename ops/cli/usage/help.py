@@ -41,12 +41,13 @@ _COMMAND_HEADINGS: Final = {
         "Buckets and objects": "bucket object destination remote kms-key",
         "Drives and settings": "drive scheme settings",
         "Clusters": "node map init key migrate metadata",
+        "Maintenance": "ok-to-stop upgrade",
         "Backup and recovery": "backup rebuild orphans",
     },
 }
 _OPTION_HEADINGS: Final = {
     "Storage": "drive drives scheme less-redundancy key-on-drives",
-    "Cluster": "join machines name zone host-label grace etcd-members etcd-quota etcd-program"
+    "Cluster": "join machines name zone host-label machine grace etcd-members etcd-quota etcd-program"
     " accept-faulty-etcd",
     "Network": "bind listen advertise address port admin-port console-port website-port"
     " cluster-port public-endpoint domain trusted-proxy",

@@ -1,74 +1,51 @@
 """Tells a node when the cluster has recovered from its restart, and when it may safely stop.
 
-The rules are in `ops.health.restarts`.
+The rules are in `ops.health.stopping`.
 """
 
 import asyncio
 import logging
 import math
 import ssl
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 
 import msgspec
 
+from ops.admin.maintenance.stopping import POLL_SECONDS, DebouncedSafetyCheck
+from ops.admin.observations import have_writes_skipped_drives, summarize_etcd
 from ops.build import COMMAND_ROLE
 from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
-from ops.health.restarts import (
-    NodeTraffic,
-    RestartInputs,
-    why_node_must_not_stop,
-    why_restart_must_wait,
-)
+from ops.health.inputs import NODE_OFFLINE_REASON, HealthInputs, ObservedEtcdState
+from ops.health.keeper_findings import keeper_findings_of
+from ops.health.node_traffic import NodeTraffic
+from ops.health.stopping.evidence import StopEvidence, gather_stop_evidence
+from ops.health.stopping.verdict import why_node_must_not_stop, why_rollout_must_wait
 from ops.keeper.job_status import read_job_statuses
-from ops.keeper.repair.damage_marks import read_marks
+from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.store.cluster_settings import node_endpoint, node_tls_context
 from ops.store.map_store import MapStore
+from placement.cluster_map import DriveState, MapDrive
 from placement.errors import MetastoreUnavailable, PeerUnavailable
+from placement.membership.machines import read_member_machines
 from placement.membership.records import NodeRecord
 from placement.membership.registrar import NodeRegistrar
 from placement.membership.view import MembershipView
+from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.interface import Metastore
 from placement.rpc.client import RpcClient
 from placement.runtime.clock import Clock
-from storage_node.interface import LOST
+from storage_node.interface import LOST, READABLE, DriveCondition, DriveReport
 from storage_node.node import Node
 from storage_node.rpc.client import RemoteNodeClient
 
-SETTLED_SECONDS_MIN = 4.0
-"""How long the rolling restart checks must keep passing. The keeper's published state lags by up to
-two seconds, and the gateways poll the nodes every second.
-"""
-POLL_SECONDS = 1.0
 PEER_CONNECT_TIMEOUT_SECONDS = 2.0
-_CONFIRMING_MESSAGE = "confirming that the cluster has settled"
 
-_RestartRule = Callable[[RestartInputs, str], str]
+_RestartRule = Callable[[StopEvidence, str], str]
 log = logging.getLogger("ostraka.node")
-
-
-class _DebouncedSafetyCheck:
-    """Reports a restart step as safe only once its check has passed for `SETTLED_SECONDS_MIN`."""
-
-    def __init__(self, evaluate: Callable[[], Awaitable[str]], clock: Clock, purpose: str) -> None:
-        """Each new reason to wait is logged, with `purpose` after the word "waiting"."""
-        self._evaluate = evaluate
-        self._clock = clock
-        self._purpose = purpose
-        self._logged = ""
-        self._approved_at = math.inf
-
-    async def reason_to_wait(self) -> str:
-        began = self._clock.monotonic()
-        if reason := await self._evaluate():
-            if reason != self._logged:
-                log.warning("waiting %s, because %s", self._purpose, reason)
-            self._approved_at, self._logged = math.inf, reason
-            return reason
-        self._approved_at = min(self._approved_at, self._clock.monotonic())
-        return "" if began - self._approved_at >= SETTLED_SECONDS_MIN else _CONFIRMING_MESSAGE
 
 
 class RestartGate:
@@ -92,8 +69,8 @@ class RestartGate:
         self._settings = settings
         self._clock = clock
         self._maps = MapStore(metastore)
-        self._settling = _DebouncedSafetyCheck(
-            lambda: self._evaluate(why_restart_must_wait), clock, "to become ready"
+        self._settling = DebouncedSafetyCheck(
+            lambda: self._evaluate(why_rollout_must_wait), clock, partial(_log_wait, "become ready")
         )
         self._settled_without: frozenset[str] | None = None
         """The paths of the drives that were lost when the node settled."""
@@ -121,7 +98,9 @@ class RestartGate:
 
         The node then holds the cluster-wide stop lock, which expires with its registration.
         """
-        stopping = _DebouncedSafetyCheck(self._take_stop_lock_if_safe, self._clock, "to stop")
+        stopping = DebouncedSafetyCheck(
+            self._take_stop_lock_if_safe, self._clock, partial(_log_wait, "stop")
+        )
         while has_gateways() and await stopping.reason_to_wait():
             await self._clock.sleep(POLL_SECONDS)
 
@@ -141,43 +120,60 @@ class RestartGate:
 
     async def _evaluate(self, rule: _RestartRule) -> str:
         try:
-            inputs = await self._read_cluster_state()
+            members = MembershipView(self._membership, self._clock)
+            inputs = await self._observe(members)
             if inputs is None:
                 return ""
             # Ranking the drives of a large map takes seconds. The other nodes are asked last.
-            if reason := await asyncio.to_thread(rule, inputs, self._name):
+            if reason := await asyncio.to_thread(rule, gather_stop_evidence(inputs), self._name):
                 return reason
-            inputs = replace(inputs, traffic=await self._survey_traffic(inputs))
-            return rule(inputs, self._name)
+            inputs = replace(inputs, traffic=await self._survey_traffic(inputs, members))
+            return rule(gather_stop_evidence(inputs), self._name)
         except MetastoreUnavailable as error:
             return f"the metadata cannot be read: {error}"
         except (PeerUnavailable, OperationFailed, ConfigError) as error:
             return str(error)
 
-    async def _read_cluster_state(self) -> RestartInputs | None:
-        """Read the cluster state for the restart checks, or None if there is no map yet."""
+    async def _observe(self, members: MembershipView) -> HealthInputs | None:
+        """Load `members`, and read the cluster's state. Return None if there is no map yet."""
         cluster_map, _ = await self._maps.current()
         if cluster_map is None:
             return None
-        _, marked_slots = await read_marks(self._metastore, ())
-        jobs = await read_job_statuses(self._membership)
-        members = MembershipView(self._membership, self._clock)
         await members.load()
-        return RestartInputs(
+        reports = [_registered_report(drive, members) for drive in cluster_map.drives]
+        has_skipped_drives = await have_writes_skipped_drives(self._metastore, cluster_map, reports)
+        return HealthInputs(
+            metadata=await self._observe_etcd(),
             map=cluster_map,
-            nodes=members.nodes,
-            drives=members.drives,
-            repair=jobs.repair,
-            marked_slots=frozenset(marked_slots),
+            reports=reports,
+            keeper=keeper_findings_of(await read_job_statuses(self._membership)),
+            has_skipped_drives=has_skipped_drives,
+            node_runs=NodeProcessIds.from_records(members.nodes, members.drives),
+            registered_drives=list(members.drives.values()),
         )
 
-    async def _survey_traffic(self, inputs: RestartInputs) -> dict[str, NodeTraffic]:
-        """Query the traffic of the nodes that hold data. Raises PeerUnavailable."""
-        if inputs.drives_of(self._name) <= inputs.offline:
+    async def _observe_etcd(self) -> ObservedEtcdState:
+        assert isinstance(self._membership, EtcdMetastore)
+        machines = await read_member_machines(self._membership)
+        statuses = await self._membership.maintenance.statuses()
+        return summarize_etcd(statuses, responds=True, machines=machines)
+
+    async def _survey_traffic(
+        self, inputs: HealthInputs, members: MembershipView
+    ) -> dict[str, NodeTraffic]:
+        """Query the nodes that hold data, if this node is one of them. Raises PeerUnavailable."""
+        assert inputs.map is not None
+        in_use = [
+            record
+            for drive in inputs.map.drives
+            if drive.state is not DriveState.OUT and (record := members.drives.get(drive.drive_id))
+        ]
+        readable = {one.node for one in in_use if DriveCondition(one.condition) in READABLE}
+        if self._name not in readable:
             return {}
-        names = sorted({inputs.node_of(drive) for drive in inputs.in_use})
+        names = sorted({one.node for one in in_use} & members.nodes.keys())
         tls = node_tls_context(self._settings)
-        reports = await asyncio.gather(*(self._query_traffic(inputs.nodes[n], tls) for n in names))
+        reports = await asyncio.gather(*(self._query_traffic(members.nodes[n], tls) for n in names))
         return {name: one for name, one in zip(names, reports, strict=True) if one is not None}
 
     async def _query_traffic(self, record: NodeRecord, tls: ssl.SSLContext) -> NodeTraffic | None:
@@ -191,3 +187,15 @@ class RestartGate:
         finally:
             await rpc.close()
         return msgspec.convert(stats.get("traffic"), NodeTraffic | None)
+
+
+def _registered_report(drive: MapDrive, members: MembershipView) -> DriveReport:
+    """Return a report with the drive's condition as its node has registered it."""
+    record = members.drives.get(drive.drive_id)
+    condition = DriveCondition.MISSING if record is None else DriveCondition(record.condition)
+    reason = "" if record is not None or drive.node in members.nodes else NODE_OFFLINE_REASON
+    return DriveReport(drive.drive_id, "", condition, 0, 0, 0, 0, 0, reason)
+
+
+def _log_wait(purpose: str, reason: str) -> None:
+    log.warning("waiting to %s, because %s", purpose, reason)

@@ -6,7 +6,7 @@ from typing import NamedTuple
 import msgspec
 
 from ops.build import COMMAND_ROLE, DATABASE_ROLE_SUFFIX, build_id, parse_process_name
-from ops.health.restarts import NodeTraffic
+from ops.health.node_traffic import NodeTraffic
 from ops.store.empty_directories import EmptyDirectoryFinder
 from placement.rpc.server import Request, RpcServer
 from placement.runtime.clock import Clock

@@ -6,6 +6,7 @@ import shutil
 import sysconfig
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -78,6 +79,23 @@ def test_a_tree_round_trips_with_aws_s3_sync_while_a_machine_is_killed(cluster, 
 
     victim.up().await_output("ready http://")
     objects.await_ok(victim)
+
+
+def test_a_tree_round_trips_while_each_machine_is_restarted_in_turn(cluster, machines, tmp_path):
+    objects, tree = cluster.objects, create_tree(tmp_path / "tree")
+    machines[0].client(objects.credentials).create_bucket(Bucket="turns")
+    for number, machine in enumerate(machines):
+        assert machine.admin("ok-to-stop", machine.name, "--wait", "3m")["ok"]
+        other = objects.oracle(machines[number - 1])
+        copy = partial(sync, other.endpoint, other.credentials, may_retry=False)
+        with ThreadPoolExecutor(1) as pool:
+            upload = pool.submit(copy, tree, f"s3://turns/{number}")
+            machine.stop()
+            upload.result()
+        # The copy from the previous turn was written while another machine was off.
+        copy(f"s3://turns/{max(number - 1, 0)}", tmp_path / f"back{number}")
+        assert contents_of(tmp_path / f"back{number}") == contents_of(tree)
+        machine.up().await_output("ready http://")
 
 
 def test_a_machine_moves_to_a_new_address_while_the_others_serve(cluster, machines):

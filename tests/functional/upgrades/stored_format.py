@@ -15,6 +15,7 @@ go into `stores/clusters`.
 | format-4 | 3b6c4af5 | postgres |
 | format-5 | 3b6c4af5 | history |
 | format-6 | cca8d9f3 | extended |
+| format-7 | the commit that added the archive | extended |
 
 Each archive holds a store that was stopped cleanly and one that was killed, each with a record of
 everything that clients could read. Their keys were generated for the archive and are used nowhere

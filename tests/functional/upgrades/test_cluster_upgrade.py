@@ -47,12 +47,11 @@ class OldCluster(LocalCluster):
             directory / "cluster",
             etcd_members=1,
             nodes=nodes,
-            drives_per_node=6 // nodes,
             gateways=gateways,
             scheme="4+2",
             etcd_options=("--unsafe-no-fsync",),
             node_options=("--wire-only",),  # otherwise old gateways open the drives directly
-            **options,
+            **{"drives_per_node": 6 // nodes} | options,
         )
         checkout = extract_release(commit, directory / "release")
         self._old_environment = {"PYTHONPATH": str(checkout), "PYTHONDONTWRITEBYTECODE": ""}

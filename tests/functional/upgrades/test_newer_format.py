@@ -8,7 +8,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from ops.store.map_store import MapStore
-from placement.cluster_map import EXTENDED_OBJECTS_FORMAT
+from placement.cluster_map import EXTENDED_OBJECTS_FORMAT, NEWEST_FORMAT
 from tests.functional.upgrades.test_cluster_upgrade import PREVIOUS_RELEASE, OldCluster
 from tests.support.cluster_clients import BUCKET, admin, client_of, is_responding, run_as_member
 from tests.support.compressible_data import compressible_bytes
@@ -62,7 +62,7 @@ def test_gateways_and_keepers_stop_at_a_format_that_they_do_not_know(tmp_path: P
     with small_cluster(tmp_path, nodes=1, drives_per_node=6) as cluster:
         readiness = f"{cluster.endpoints[0]}/minio/health/live"
         assert is_responding(readiness)
-        raise_format(cluster, EXTENDED_OBJECTS_FORMAT + 1)
+        raise_format(cluster, NEWEST_FORMAT + 1)
         keeper = cluster.members["keeper"]
         assert keeper.process is not None
         keeper.process.wait(60)

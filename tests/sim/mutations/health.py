@@ -48,6 +48,7 @@ def scan_outlives_a_restart(world):
 def state_ignores_pending_scans(world):
     """Report the right tolerance, but no problem while drives await their scan."""
     assess.keeper_problems = lambda *_: ()
+    assess.machine_problems = lambda *_, **__: ()
 
 
 @mutation("the tolerance of machines follows the drives to where they are now", "fair")

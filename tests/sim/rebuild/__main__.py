@@ -24,7 +24,7 @@ from storage_node.interface import SEGMENT_SHARD_SIZE_BYTES_MAX
 from tests.bench.__main__ import Row, table
 from tests.sim.loop import VirtualLoop
 from tests.sim.rebuild.cluster import SCHEME, Rebuild, RebuildCluster, Setup
-from tests.sim.run import _tmpfs_directory
+from tests.sim.run import tmpfs_directory
 
 PARTITIONS_PER_DRIVE = 16
 """The default ratio for small clusters too, so that every partition holds many objects."""
@@ -33,7 +33,7 @@ PARTITIONS_PER_DRIVE = 16
 def simulate(setup: Setup) -> Rebuild:
     """Run one simulation in a separate process, because its tasks and files are never closed."""
     with (
-        tempfile.TemporaryDirectory(prefix="ostraka-sim-", dir=_tmpfs_directory()) as directory,
+        tempfile.TemporaryDirectory(prefix="ostraka-sim-", dir=tmpfs_directory()) as directory,
         ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as process,
     ):
         return process.submit(_run, setup, Path(directory)).result()

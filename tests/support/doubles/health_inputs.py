@@ -13,7 +13,7 @@ from ops.health.inputs import (
     LocalMetadata,
     ObservedEtcdState,
 )
-from placement.cluster_map import ClusterMap, DriveState, MapDrive
+from placement.cluster_map import NEWEST_FORMAT, ClusterMap, DriveState, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.schemes import Scheme
 from storage_node.interface import DriveCondition, DriveReport
@@ -59,7 +59,14 @@ def _inputs(machines, prefix, *, scheme=(4, 2), moving=False, zones=1, partition
             reason = NODE_OFFLINE_REASON if letter == "n" else ""
             reports.append(DriveReport(drive, path, condition, 100, 50, shards, 0, 0, reason))
     open_epochs = (Epoch(1),) if moving else ()
-    now = ClusterMap(Epoch(2), tuple(places), Scheme(*scheme), partitions, open_epochs)
+    now = ClusterMap(
+        Epoch(2),
+        tuple(places),
+        Scheme(*scheme),
+        partitions,
+        open_epochs,
+        stored_format=NEWEST_FORMAT,
+    )
     return HealthInputs(map=now, reports=reports, **more)
 
 

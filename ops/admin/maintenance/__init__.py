@@ -1,0 +1,1 @@
+"""Operations for routine maintenance: stopping machines, and finishing an upgrade."""

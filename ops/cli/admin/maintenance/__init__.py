@@ -1,0 +1,1 @@
+"""`ostraka admin` commands for routine maintenance."""
