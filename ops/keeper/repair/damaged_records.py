@@ -1,13 +1,14 @@
 """Counts metadata records that cannot be decoded, and repairs them from the drives.
 
 The drives hold two copies of a record: the metadata snapshot has it as of half a minute ago, and
-the envelopes of its blob's shards have it as first written. A record that was never modified is
-restored from the shards, and other records preferably from the snapshot. The replacement must name
-the same blobs as the legible part of the damaged bytes.
+the envelopes of its blob's shards have it as first written. Either may be outdated, so a copy is
+restored only if `record_proof` shows that it is the damaged record. Other records are reported.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Mapping, Sequence
+from contextlib import aclosing
+from typing import NamedTuple
 
 import msgspec
 
@@ -30,6 +31,7 @@ from gateway.metadata.unreadable import with_version_order
 from gateway.objects.errors import ObjectsError
 from gateway.objects.store import ObjectStore
 from ops.keeper.job_status import DamagedRecordsStatus
+from ops.keeper.repair.record_proof import is_proven_original
 from ops.keeper.tolerant_reads import try_decode
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
@@ -46,8 +48,12 @@ PAGE_RECORDS = 500
 ID_SIZE_BYTES = 16
 BLOB_ID_SEARCH_BYTES = 2048
 """A record's blob id is within this many bytes of its start."""
-_GROUP_SEARCH_BYTES = 64
-"""An object record's own group id is within this many bytes of its start."""
+_OBJECT_KEY_PREFIXES = (
+    keys.OBJECTS,
+    keys.DELETE_MARKERS,
+    keys.VERSIONS,
+    *keys.HISTORY_RECORD_PREFIXES,
+)
 _RECORD_TYPE_BY_PREFIX: Mapping[bytes, type[Record]] = {
     keys.OBJECTS: ObjectRecord,
     keys.DELETE_MARKERS: ObjectRecord,
@@ -73,6 +79,13 @@ _UNSCANNED_KEY_PREFIXES = (
 """The key prefixes that the shard scan does not read, because their records refer to no blobs."""
 
 log = logging.getLogger("ostraka.keeper.records")
+
+
+class _OriginalRecord(NamedTuple):
+    """The key and value that a record had when it was damaged."""
+
+    key: bytes
+    value: bytes
 
 
 class DamagedRecordRepair(msgspec.Struct):
@@ -114,7 +127,7 @@ class DamagedRecordRepair(msgspec.Struct):
         # Repair the records of snapshot parts first, because the other records are read from those
         # parts.
         found.sort(key=lambda kv: not kv.key.startswith(keys.SNAPSHOT_PARTS))
-        snapshots: dict[bytes, bytes] | None = None
+        snapshots: dict[bytes, _OriginalRecord] | None = None
         for kv in found:
             if snapshots is None and not kv.key.startswith(keys.SNAPSHOT_PARTS):
                 snapshots = await self._read_from_snapshots(found)
@@ -125,7 +138,7 @@ class DamagedRecordRepair(msgspec.Struct):
                 )
             else:
                 log.error(
-                    "the metadata record of %s is damaged, and the drives hold no copy of it",
+                    "the metadata record of %s is damaged, and the drives hold no exact copy of it",
                     format_record_key(kv.key),
                 )
                 left.append(format_record_key(kv.key))
@@ -138,26 +151,21 @@ class DamagedRecordRepair(msgspec.Struct):
     def status(self) -> DamagedRecordsStatus:
         return DamagedRecordsStatus(self.count, self.repaired, list(self.left))
 
-    async def _repair_record(self, kv: KeyValue, from_snapshot: bytes | None) -> bool:
-        owner_key, value = b"", from_snapshot
-        # A retained record may have been modified before it got its key.
-        is_as_written = kv.version == 1 and not kv.key.startswith(keys.HISTORY_RECORD_PREFIXES)
-        # An append's base record differs from the record in the shards of its blobs.
-        if (value is None or is_as_written) and not kv.key.startswith(keys.APPEND_BASES):
-            envelope = await self._read_from_shards(kv)
-            if envelope is not None:
-                owner_key, value = envelope.owner_key, envelope.record
-        if value is None:
+    async def _repair_record(self, kv: KeyValue, from_snapshot: _OriginalRecord | None) -> bool:
+        original = from_snapshot or await self._read_from_shards(kv)
+        if original is None:
             return False
-        record = decode(_RECORD_TYPE_BY_PREFIX[kv.key[:2]], value)
-        if kv.key.startswith(keys.VERSIONS) and isinstance(record, ObjectRecord):
+        if original.key == kv.key:
+            return await write_if_unchanged(self.metastore, kv, Put(kv.key, original.value))
+        # The record was moved while it was damaged, so it lacks the changes that a move makes.
+        record = decode(ObjectRecord, original.value)
+        if kv.key.startswith(keys.VERSIONS):
             record = await self._with_id_for_version_key(kv.key, record)
-        writes: list[Operation] = []
-        if owner_key and isinstance(record, ObjectRecord) and owner_key != kv.key:
-            # The object was moved or copied since, so it uses the group through a reference.
-            record = msgspec.structs.replace(record, group_owner=owner_key)
+        record = _as_moved(record, original.key, kv.key)
+        writes: list[Operation] = [Put(kv.key, encode(record))]
+        if record.group_owner:
             writes.append(Put(keys.group_reference_key(record.group, kv.key), b""))
-        return await write_if_unchanged(self.metastore, kv, *writes, Put(kv.key, encode(record)))
+        return await write_if_unchanged(self.metastore, kv, *writes)
 
     async def _with_id_for_version_key(self, key: bytes, record: ObjectRecord) -> ObjectRecord:
         """Return a recovered version record, with its id changed if needed to match its `key`.
@@ -172,20 +180,33 @@ class DamagedRecordRepair(msgspec.Struct):
             is_in_place = pointer is not None and int.from_bytes(pointer.value, "big") == order
         return record if is_in_place else with_version_order(record, order)
 
-    async def _read_from_snapshots(self, found: Sequence[KeyValue]) -> dict[bytes, bytes]:
-        """Return the newest matching value in the metadata snapshots for each damaged key."""
-        wanted, parts = list(found), []
+    async def _read_from_snapshots(self, found: Sequence[KeyValue]) -> dict[bytes, _OriginalRecord]:
+        """Return the originals of damaged records that the metadata snapshots hold, by damaged key."""
+        wanted: dict[bytes, list[KeyValue]] = {}
+        for kv in found:
+            for key in _possible_original_keys(kv.key):
+                wanted.setdefault(key, []).append(kv)
+        count, parts = sum(not kv.key.startswith(keys.SNAPSHOT_PARTS) for kv in found), []
         async for kv in iter_keys_with_prefix(self.metastore, keys.SNAPSHOT_PARTS, page_keys=1000):
             if part := try_decode(SnapshotPart, kv):
                 parts.append(part)
             else:
                 self.add_damaged_record(kv)
-        return await find_in_snapshots(
-            wanted, parts, lambda part: self.objects.read_bytes(part.data), _is_copy_of
+        originals: dict[bytes, _OriginalRecord] = {}
+        values = _iter_snapshot_values(
+            wanted, parts, lambda part: self.objects.read_bytes(part.data)
         )
+        async with aclosing(values):
+            async for key, value in values:
+                for kv in wanted[key]:
+                    if kv.key not in originals and _is_original(kv, key, value):
+                        originals[kv.key] = _OriginalRecord(key, value)
+                if len(originals) == count:
+                    break
+        return originals
 
-    async def _read_from_shards(self, kv: KeyValue) -> ShardEnvelope | None:
-        """Return an envelope of the damaged record's blob, which has its original key and value.
+    async def _read_from_shards(self, kv: KeyValue) -> _OriginalRecord | None:
+        """Return the original of a damaged record, if the envelope of one of its shards holds it.
 
         Any 16 bytes of the damaged value may be the blob id, so all of them are looked up on the
         nodes.
@@ -198,13 +219,11 @@ class DamagedRecordRepair(msgspec.Struct):
             try:
                 for infos in await node.locate(windows):
                     for info in infos:
-                        envelope = await _read_verified_envelope(node, info)
-                        if (
-                            envelope is not None
-                            and _is_owner_key(envelope.owner_key, kv.key)
-                            and _is_copy_of(kv, envelope.record)
-                        ):
-                            return envelope
+                        if (envelope := await _read_verified_envelope(node, info)) is None:
+                            continue
+                        if original := _find_in_envelope(kv, envelope):
+                            return original
+                        break  # the blob's other shards have the same record
             except PeerUnavailable as error:
                 log.info("skipping a node in the search for a damaged record: %s", error)
         return None
@@ -221,10 +240,23 @@ async def find_in_snapshots(
     `parts` are ordered from the oldest to the newest.
     """
     wanted = {kv.key: kv for kv in damaged}
-    values: dict[bytes, bytes] = {}
+    found: dict[bytes, bytes] = {}
+    async with aclosing(_iter_snapshot_values(wanted, parts, read)) as values:
+        async for key, value in values:
+            if key not in found and can_replace(wanted[key], value):
+                found[key] = value
+                if len(found) == len(wanted):
+                    break
+    return found
+
+
+async def _iter_snapshot_values(
+    wanted: Container[bytes],
+    parts: Sequence[SnapshotPart],
+    read: Callable[[SnapshotPart], Awaitable[bytes]],
+) -> AsyncGenerator[tuple[bytes, bytes], None]:
+    """Yield every value that the snapshot parts hold for the wanted keys, newest first."""
     for part in reversed(parts):
-        if not wanted:
-            break
         try:
             changes = decode_changes(await read(part))
         except (ObjectsError, RecordError) as error:
@@ -232,10 +264,8 @@ async def find_in_snapshots(
             log.warning(message, part.part, part.number, error)
             continue
         for key, value in reversed(changes):
-            if value is not None and key in wanted and can_replace(wanted[key], value):
-                values[key] = value
-                del wanted[key]
-    return values
+            if value is not None and key in wanted:
+                yield key, value
 
 
 async def _read_verified_envelope(node: NodeInterface, info: ShardInfo) -> ShardEnvelope | None:
@@ -249,13 +279,40 @@ async def _read_verified_envelope(node: NodeInterface, info: ShardInfo) -> Shard
         return None
 
 
-def _is_owner_key(owner_key: bytes, key: bytes) -> bool:
-    """Return whether a shard written for `owner_key` can hold a copy of the record at `key`."""
-    if key.startswith(keys.PARTS):
-        return owner_key.startswith(keys.UPLOADS) and owner_key[-ID_SIZE_BYTES:] == key[2:18]
-    if key.startswith(keys.SNAPSHOT_PARTS):
-        return owner_key == key
-    return owner_key.startswith((keys.OBJECTS, keys.VERSIONS))
+def _find_in_envelope(damaged: KeyValue, envelope: ShardEnvelope) -> _OriginalRecord | None:
+    """Return the original of a damaged record if a shard holds it, as it is or before a move."""
+    key, owner_key = damaged.key, envelope.owner_key
+    copies = [_OriginalRecord(key, envelope.record)]
+    if key.startswith(_OBJECT_KEY_PREFIXES) and owner_key != key:
+        record = _try_decode(key, envelope.record)
+        if not isinstance(record, ObjectRecord):
+            return None
+        copies = [_OriginalRecord(key, encode(_as_moved(record, owner_key, key)))]
+        if owner_key in _possible_original_keys(key):
+            copies.append(_OriginalRecord(owner_key, envelope.record))
+    return next((copy for copy in copies if _is_original(damaged, *copy)), None)
+
+
+def _possible_original_keys(key: bytes) -> set[bytes]:
+    """Return the keys that a record may have had when it was damaged.
+
+    An overwrite or a delete moves a damaged current version to a key for versions or history.
+    """
+    if not key.startswith((keys.VERSIONS, *keys.HISTORY_RECORD_PREFIXES)):
+        return {key}
+    current = keys.current_key_of_version(key)
+    return {key, current, keys.delete_marker_key(current)}
+
+
+def _as_moved(record: ObjectRecord, source: bytes, target: bytes) -> ObjectRecord:
+    """Return a record as it is stored after a move, when it uses its blobs through a reference."""
+    owner = b"" if record.delete_marker else record.group_owner or source
+    return msgspec.structs.replace(record, group_owner=b"" if owner == target else owner)
+
+
+def _is_original(damaged: KeyValue, key: bytes, value: bytes) -> bool:
+    kind = _RECORD_TYPE_BY_PREFIX.get(damaged.key[:2])
+    return kind is not None and is_proven_original(kind, damaged.value, key, value)
 
 
 def _try_decode(key: bytes, value: bytes) -> Record | None:
@@ -266,40 +323,8 @@ def _try_decode(key: bytes, value: bytes) -> Record | None:
         return None
 
 
-def _is_copy_of(damaged: KeyValue, value: bytes) -> bool:
-    """Return whether `value` matches a damaged record, which may lack at most one of its ids."""
-    record = _try_decode(damaged.key, value)
-    match record:
-        case ObjectRecord():
-            # An appended object also lists the blobs of its earlier states, but further back.
-            has_group = record.group in damaged.value[:_GROUP_SEARCH_BYTES]
-            if not has_group and record.commit_id not in damaged.value:
-                return False
-            data = b"" if record.data is None else record.data.blob
-            ids = (record.group, record.commit_id, data, record.version_id)
-        case PartRecord():
-            ids = (record.data.blob, record.commit_id, record.etag, b"")
-        case SnapshotPart():
-            ids = (record.data.blob, record.chain, record.digest, b"")
-        case BucketRecord():
-            ids = (record.bucket_id, record.owner.encode(), b"", b"")
-        case AccountRecord():
-            ids = (record.account_id.encode(), record.canonical_id.encode(), b"", b"")
-        case AccessKeyRecord():
-            ids = (record.access_key.encode(), record.sealed_secret, b"", b"")
-        case KmsKeyRecord():
-            ids = (record.key_id.encode(), b"", b"", b"")
-        case UploadRecord():
-            ids = (record.upload_id, b"", b"", b"")
-        case _:
-            return False
-    return sum(each not in damaged.value for each in ids) <= 1
-
-
 def format_record_key(key: bytes) -> str:
-    if key.startswith(
-        (keys.OBJECTS, keys.DELETE_MARKERS, keys.VERSIONS, *keys.HISTORY_RECORD_PREFIXES)
-    ):
+    if key.startswith(_OBJECT_KEY_PREFIXES):
         plain = keys.s3_key_of_record_key(keys.current_key_of_version(key)).decode(errors="replace")
         place = (
             "the history of bucket" if key.startswith(keys.HISTORY_RECORD_PREFIXES) else "bucket"

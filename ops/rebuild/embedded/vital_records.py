@@ -19,6 +19,7 @@ from gateway.metadata.records import (
 )
 from ops.config.process_settings import ProcessSettings
 from ops.errors import OperationFailed
+from ops.keeper.repair.record_proof import is_proven_original
 from ops.keeper.tolerant_reads import try_decode
 from ops.rebuild.embedded.recovery import (
     highest_incarnation,
@@ -110,9 +111,17 @@ async def _read_from_snapshot(
     async with temporary_node(settings, drives, files) as (_, nodes):
         await wait_for_recovery(nodes, report)
         newest = await find_newest_snapshot(nodes, settings.cluster_id, report)
-        return await find_in_snapshots(
-            damaged, newest.plan.parts, newest.read, lambda kv, value: _is_intact(kv.key, value)
-        )
+        return await find_in_snapshots(damaged, newest.plan.parts, newest.read, _can_replace)
+
+
+def _can_replace(damaged: KeyValue, value: bytes) -> bool:
+    """Return whether a value from the snapshot is the original of a damaged record.
+
+    A cluster map never changes. An outdated root account would leave a replaced root key valid.
+    """
+    if damaged.key == _ROOT_ACCOUNT:
+        return is_proven_original(AccountRecord, damaged.value, damaged.key, value)
+    return _is_intact(damaged.key, value)
 
 
 def _is_intact(key: bytes, value: bytes) -> bool:

@@ -14,10 +14,10 @@ from gateway.operations.error_map import to_s3_error
 from ops.keeper.gc.garbage import GRACE_SECONDS as GARBAGE_SECONDS
 from ops.keeper.gc.garbage import GarbageCollector
 from ops.keeper.gc.sweep import GRACE_SECONDS
-from ops.keeper.repair.damaged_records import _is_copy_of
+from ops.keeper.repair.record_proof import is_proven_original
 from ops.keeper.repair.shard_scan import locate_blobs
 from placement.ids import BucketId, UploadId
-from placement.metastore.interface import DeleteRange, KeyValue, Metastore, Put, Txn
+from placement.metastore.interface import DeleteRange, Metastore, Put, Txn
 from tests.support.doubles import multipart_service
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.multipart_service import texts_of, uploaded
@@ -201,6 +201,6 @@ def test_an_earlier_state_of_an_appended_object_is_no_copy_of_its_record() -> No
     plan = appends.AppendPlan(5, appends.inline_parts(earlier), 0, earlier)
     appended = appends.with_appended_part(earlier, plan, PartRef(number=2, data=second))
     value = encode(msgspec.structs.replace(appended, commit_id=b"d" * 8))
-    damaged = KeyValue(keys.current_object_key(BucketId(bytes(8)), b"k"), value[1:], 1, 1, 1, 0)
-    assert _is_copy_of(damaged, value)
-    assert not _is_copy_of(damaged, encode(earlier))
+    damaged = b"?" + value[1:]
+    assert is_proven_original(ObjectRecord, damaged, b"key", value)
+    assert not is_proven_original(ObjectRecord, damaged, b"key", encode(earlier))
