@@ -224,7 +224,7 @@ def _expand_drives(patterns: list[str]) -> tuple[Path, ...]:
 
 def _find_destination(directory: Path | None, endpoint: str, ca_file: Path | None) -> Endpoint:
     """Return the store to copy to. A default port is never tried, because MinIO has the same one."""
-    from ops.cli.admin.client import URL_DEFAULT, find_admin_port
+    from ops.cli.admin.client import URL_DEFAULT, directory_from_environment, find_admin_port
 
     check_base_url("--endpoint", endpoint)
     keys = credentials_from_environment(os.environ)
@@ -235,12 +235,13 @@ def _find_destination(directory: Path | None, endpoint: str, ca_file: Path | Non
         return Endpoint(endpoint.rstrip("/"), credentials, _checked_ca_file(ca_file))
     if endpoint:
         raise ConfigError("give either --dir or --endpoint")
-    if directory is None and len(running := find_running_stores()) == 1:
+    is_named = directory is not None or directory_from_environment() is not None
+    if not is_named and len(running := find_running_stores()) == 1:
         directory = running[0]
     try:
         address = find_admin_port(URL_DEFAULT, directory)
     except ConfigError:
-        if directory is not None:
+        if is_named or directory is not None:
             raise
         address = None
     if address is None or not address.s3_url:

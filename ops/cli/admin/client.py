@@ -16,6 +16,7 @@ from gateway.s3.signing import SigningCredentials, authorization_header
 from gateway.s3.sigv4 import format_sigv4_timestamp
 from ops.cli.admin.cluster_gateway import read_root_credentials, selected_cluster
 from ops.config.credentials import Credentials, credentials_from_environment
+from ops.config.environment import CLUSTER_KEY_FILE, DIRECTORY, ETCD
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_admin_url
 from ops.store.root_credentials import load_credentials
@@ -65,11 +66,12 @@ def find_admin_port(url: str, directory: Path | None) -> AdminAddress:
 
     The sources are, in order: `directory`, the environment, the running store whose admin port is
     `url`, and the only store or cluster machine that runs here. A `url` other than the default
-    always decides where requests go.
+    always decides where requests go. Otherwise they go to no other store than the named one.
     """
     check_admin_url("--url", url or " ")
     given = credentials_from_environment(os.environ)
-    if directory is None and given is not None:
+    named = None if directory is not None else directory_from_environment()
+    if directory is None and given is not None and (named is None or url != URL_DEFAULT):
         return AdminAddress(url, given)
     if directory is None and url != URL_DEFAULT and (found := _find_store_at(url)):
         directory, url = found
@@ -78,8 +80,10 @@ def find_admin_port(url: str, directory: Path | None) -> AdminAddress:
         if not gateway.admin_url or url not in (URL_DEFAULT, gateway.admin_url):
             return AdminAddress(url, credentials)
         return AdminAddress(gateway.admin_url, credentials, gateway.tls_cert, s3_url=gateway.s3_url)
+    if named is not None and directory is None and url == URL_DEFAULT:
+        _require_reachable_store(named)
     if directory is None:
-        directory = _require_one_store(find_running_stores())
+        directory = named or _require_one_store(find_running_stores())
     try:
         credentials = load_credentials(directory)
     except ConfigError:
@@ -97,6 +101,26 @@ def find_admin_port(url: str, directory: Path | None) -> AdminAddress:
     return AdminAddress(
         ports.admin_url, credentials, ports.tls_cert, directory, ports.s3_url, ports.region
     )
+
+
+def directory_from_environment() -> Path | None:
+    """Return the store that OSTRAKA_DIR names, unless other variables name a cluster."""
+    environment = os.environ
+    if environment.get(ETCD) and environment.get(CLUSTER_KEY_FILE):
+        return None
+    return Path(environment[DIRECTORY]) if environment.get(DIRECTORY) else None
+
+
+def _require_reachable_store(directory: Path) -> None:
+    """Raise ConfigError if requests for the `serve` in OSTRAKA_DIR could reach another store."""
+    ports = read_ports(directory)
+    owner = _find_store_at(URL_DEFAULT if ports is None else ports.admin_url)
+    is_running = directory.resolve() in find_running_stores()
+    if not is_running and (ports is None or owner is not None):
+        raise ConfigError(
+            f"{DIRECTORY} is {directory}, but no store runs there: start it, correct {DIRECTORY},"
+            " or name another store with --dir"
+        )
 
 
 def _find_store_at(url: str) -> tuple[Path, str] | None:

@@ -8,8 +8,9 @@ from typer.testing import CliRunner
 
 from ops.cli.admin.client import AdminRequestError, call
 from ops.cli.admin.main import admin
+from ops.config.environment import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from ops.config.errors import ConfigError
-from ops.store.running_store import find_running_stores
+from ops.store.running_store import RunningStoreUrls, find_running_stores, write_ports
 from tests.support.store_process import StoreProcess
 
 
@@ -90,3 +91,23 @@ def test_backup_into_a_missing_directory_fails(tmp_path: Path) -> None:
         result.stderr
         == f"ostraka: the directory {tmp_path / 'none'} does not exist: create it first\n"
     )
+
+
+def test_directory_in_the_environment_never_selects_another_store(
+    store: StoreProcess, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr("ops.cli.admin.client.find_running_stores", lambda: [store.directory])
+    monkeypatch.setattr("ops.cli.admin.drives.find_running_stores", lambda: [store.directory])
+    stopped = tmp_path / "stopped"
+    (stopped / "run").mkdir(parents=True)
+    write_ports(stopped / "run", RunningStoreUrls(s3_url=store.endpoint, admin_url=store.admin_url))
+    keys = dict(zip((ROOT_ACCESS_KEY, ROOT_SECRET_KEY), store.credentials, strict=True))
+    for given in ({}, keys):
+        for directory in (tmp_path, tmp_path / "missing", stopped):
+            for words in (["account", "list"], ["drive", "out", "1", "--dry-run"]):
+                environment = {**given, "OSTRAKA_DIR": str(directory)}
+                result = CliRunner().invoke(admin, words, env=environment)
+                assert result.exit_code == 2, (directory, words, result.output)
+                assert f"OSTRAKA_DIR is {directory}" in result.stderr
+        environment = {**given, "OSTRAKA_DIR": str(store.directory)}
+        assert CliRunner().invoke(admin, ["account", "list"], env=environment).exit_code == 0
