@@ -117,7 +117,7 @@ def _load_botocore_shapes() -> dict[str, Shape]:
 
 
 def _serialize_fields(shape: Shape, value: object, path: str) -> str:
-    """Return the XML of an object's fields. A field whose value is null counts as absent."""
+    """Return the XML of an object's fields."""
     if not isinstance(value, dict):
         raise _wrong_type_error(path, "structure", value)
     members: dict[str, Shape] = shape["members"]
@@ -133,7 +133,9 @@ def _serialize_fields(shape: Shape, value: object, path: str) -> str:
                 suggestion=suggest_value(field, members),
             )
             raise _error_at(path, text.strip())
-        if content is not None and (other := given.setdefault(names[field], field)) != field:
+        if content is None and _may_omit_null(shape, names[field]):
+            continue
+        if (other := given.setdefault(names[field], field)) != field:
             fields = {"field": quote_value(field), "other": quote_value(other)}
             raise _error_at(path, translate("json_errors.duplicate_field", **fields))
     for name in shape.get("required", ()):
@@ -148,6 +150,18 @@ def _serialize_fields(shape: Shape, value: object, path: str) -> str:
     ):
         xml += "<Filter/>"  # mc omits a filter that matches all objects, but S3 requires it.
     return xml
+
+
+def _may_omit_null(shape: Shape, name: str) -> bool:
+    """Return whether a field whose value is null counts as absent, as in mc's output.
+
+    Templates write null for a missing value. Omitting a condition or a limit would apply a rule to
+    more objects, so null is accepted only in the fields of a rule that then does less.
+    """
+    shapes = _load_botocore_shapes()
+    if shape is shapes["LifecycleRule"]:
+        return name not in ("Filter", "Prefix")
+    return shape is shapes["CORSRule"] or name in ("ID", "Id")
 
 
 def _serialize(member: Shape, name: str, value: object, path: str) -> str:

@@ -123,3 +123,30 @@ def test_mistakes_are_rejected_by_name(name: str, text: str, expected: str) -> N
 def test_xml_that_was_saved_as_utf_16_loses_its_declaration() -> None:
     text = '\ufeff<?xml version="1.0" encoding="utf-16"?>\r\n<Tagging/>\r\n'
     assert parse_setting_document("tagging", text).text == "\n<Tagging/>"
+
+
+def test_null_never_removes_a_condition_or_a_limit() -> None:
+    expire = {"Status": "Enabled", "Expiration": {"Days": 1}}
+    replicate = {"Status": "Enabled", "Destination": {"Bucket": "arn"}}
+    notify = {"QueueArn": "arn", "Events": ["s3:ObjectCreated:*"]}
+    tags = [{"Key": "a", "Value": "b"}]
+    filters = (None, {"Prefix": None}, {"Tag": None}, {"And": {"Prefix": None, "Tags": tags}})
+    versions = {"NoncurrentDays": 1, "NewerNoncurrentVersions": None}
+    cases = [
+        *(("lifecycle", [{**expire, "Filter": each}]) for each in filters),
+        ("lifecycle", [{**expire, "Prefix": None}]),
+        ("lifecycle", [{**expire, "Filter": {"ObjectSizeGreaterThan": None}}]),
+        ("lifecycle", [{**expire, "Expiration": {"Days": None}}]),
+        ("lifecycle", [{**expire, "NoncurrentVersionExpiration": versions}]),
+        *(("replication", {"Role": "", "Rules": [{**replicate, "Filter": f}]}) for f in filters),
+        ("notification", {"QueueConfigurations": [{**notify, "Filter": {"Key": None}}]}),
+        ("notification", {"QueueConfigurations": None}),
+        ("website", {"RoutingRules": [{"Condition": None, "Redirect": {"HostName": "a"}}]}),
+        ("publicAccessBlock", {"BlockPublicAcls": None}),
+        ("object-lock", {"ObjectLockEnabled": "Enabled", "Rule": None}),
+    ]
+    for name, document in cases:
+        with pytest.raises(ConsoleError, match="not null"):
+            xml_of(name, document)
+    harmless = {**expire, "ID": None, "Transitions": None}
+    assert xml_of("lifecycle", [harmless]) == xml_of("lifecycle", [expire])
