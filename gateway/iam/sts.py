@@ -203,6 +203,8 @@ async def _get_session_token(call: ActionCall) -> ActionResult:
         seconds,
         ends_ms=await _caller_key_expiry_ms(call),
         requester=principal.requester,
+        source_key=principal.access_key,
+        source_digest=principal.secret_digest,
     )
     return {"Credentials": credentials_element(session)}
 

@@ -158,6 +158,8 @@ class Principal(msgspec.Struct, frozen=True):
     written_arn: str | None = None
     """The ARN by which old policies without unique IDs name this caller (see `PolicyCaller`)."""
     ldap: LdapCaller | None = None
+    secret_digest: bytes = b""
+    """Identifies the secret of a long-term access key, so that sessions can be tied to it."""
 
     def __post_init__(self) -> None:
         """Let an account root without an authorizer skip policy checks on its own buckets."""

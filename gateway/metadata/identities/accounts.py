@@ -22,7 +22,8 @@ from gateway.metadata.identities.callers import (
     load_session_principal,
     root_principal,
 )
-from gateway.metadata.identities.credentials import CredentialFactory
+from gateway.metadata.identities.credentials import CredentialFactory, digest_key_secret
+from gateway.metadata.identities.records import SessionRecord
 from gateway.metadata.identities.sessions import SessionTokens
 from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode, encode
 from gateway.metadata.transactions import blob_groups
@@ -156,7 +157,9 @@ class Accounts:
             )
         if principal is None:
             return None
-        identity = Identity(principal, self._credentials.decrypt_secret(record))
+        secret = self._credentials.decrypt_secret(record)
+        digest = digest_key_secret(record, secret)
+        identity = Identity(msgspec.structs.replace(principal, secret_digest=digest), secret)
         self._cache_identity(
             access_key, generation, _CachedIdentity(identity, read_at, record.expires_ms)
         )
@@ -170,7 +173,8 @@ class Accounts:
     async def session_identity(self, access_key: str, token: str) -> Identity | None:
         """Return the identity for temporary credentials. Raises SessionExpired.
 
-        Return None if the token is invalid or its account, user or role has been deleted.
+        Return None if the token is invalid, its account, user or role has been deleted, or the
+        access key that it is tied to has been disabled, deleted or replaced.
         """
         name = _SESSION_CACHE_PREFIX + token
         identity = self.cached_identity(name)
@@ -179,7 +183,7 @@ class Accounts:
             session = self.sessions.read(access_key, token)
             if session is None:
                 return None
-            account = await self.account(session.account_id)
+            account = await self._account_of_session(session)
             if account is None:
                 return None
             principal = await load_session_principal(self._metastore, account, access_key, session)
@@ -192,6 +196,20 @@ class Accounts:
         if principal.session.expires_ms <= self._credentials.now_ms():
             raise SessionExpired(access_key)
         return identity if principal.access_key == access_key else None
+
+    async def _account_of_session(self, session: SessionRecord) -> AccountRecord | None:
+        """Return a session's account, or None if the account or the session's key is gone."""
+        if not session.source_key:
+            return await self.account(session.account_id)
+        account, found = await self._metastore.get_many(
+            [keys.account(session.account_id), keys.access_key(session.source_key)]
+        )
+        if account is None or found is None:
+            return None
+        key = decode(AccessKeyRecord, found.value)
+        digest = digest_key_secret(key, self._credentials.decrypt_secret(key))
+        is_valid = key.is_active and digest == session.source_digest
+        return decode(AccountRecord, account.value) if is_valid else None
 
     def _cache_identity(self, name: str, generation: int, found: _CachedIdentity) -> None:
         """Cache an identity under `name`, which is an access key or a prefixed session token."""

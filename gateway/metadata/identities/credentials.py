@@ -1,5 +1,7 @@
 """Access keys and secrets: generated at random, encrypted at rest."""
 
+from hashlib import sha256
+
 import msgspec
 
 from gateway.metadata import keys
@@ -11,6 +13,11 @@ from placement.runtime.clock import Clock, Randomness
 ACCESS_KEY_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 SECRET_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 LONG_TERM_KEY_PREFIX = "AKIA"
+
+
+def digest_key_secret(record: AccessKeyRecord, secret: str) -> bytes:
+    """Return a value that changes with a key's owner or secret, but not with the cluster key."""
+    return sha256(f"{record.account_id}/{record.user_id}/{secret}".encode()).digest()[:16]
 
 
 class CredentialFactory:

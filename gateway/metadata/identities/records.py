@@ -71,7 +71,8 @@ class SessionRecord(Record, frozen=True, kw_only=True):
     `entity_id` is the user or role whose policies apply, or "" for an account's root. `name` is a
     role session's name. `policy` further restricts the session. `issued_ms` is 0 in old tokens.
     `ends_ms` is the expiry of the access key that the session derives from, directly or through
-    other sessions, or 0 if that key never expires.
+    other sessions, or 0 if that key never expires. A session with a `source_key` is valid only while
+    that access key is active and has the secret with the digest `source_digest`.
     """
 
     account_id: str
@@ -83,6 +84,8 @@ class SessionRecord(Record, frozen=True, kw_only=True):
     issued_ms: int = 0
     ends_ms: int = 0
     requester: str = ""  # that of the caller who obtained the session, if there was one
+    source_key: str = ""
+    source_digest: bytes = b""
 
 
 async def read_records(

@@ -45,11 +45,14 @@ class SessionTokens:
         policy: bytes = b"",
         ends_ms: int = 0,
         requester: str = "",
+        source_key: str = "",
+        source_digest: bytes = b"",
     ) -> NewSession:
         """Issue temporary credentials for an account's root, a user or a role.
 
         `policy` is a compressed session policy. A nonzero `ends_ms` is the latest expiry of these
-        credentials and of any derived from them.
+        credentials and of any derived from them. `source_key` and `source_digest` tie the session
+        to an access key (see `SessionRecord`).
         """
         access_key, secret = (
             self._credentials.new_access_key(TEMPORARY_KEY_PREFIX),
@@ -68,6 +71,8 @@ class SessionTokens:
             issued_ms=issued_ms,
             ends_ms=ends_ms,
             requester=requester,
+            source_key=source_key,
+            source_digest=source_digest,
         )
         sealed = self._credentials.seal(encode(record), _associated_data(access_key))
         return NewSession(access_key, secret, urlsafe_b64encode(sealed).decode(), expires_ms)
