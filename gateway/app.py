@@ -229,7 +229,7 @@ class Gateway:
             self._context, request, principal, operation.permission, name=operation.name
         )
         try:
-            if "uploadId" in request.query and operation.permission in _UPLOAD_ACTIONS:
+            if "uploadId" in operation.match.query and operation.permission in _UPLOAD_ACTIONS:
                 await load_upload_for_authorization(request, principal)
             if operation.authorize_after_body and principal.access_key:
                 pass  # authorized after the XML body has been read
@@ -260,7 +260,7 @@ class Gateway:
         # The source bucket's access logs and CORS rules apply.
         http.bucket = await find_source_bucket(context.metadata, name) or http.bucket
         request.principal = attach_authorizer(
-            context, request, request.principal, operation.permission
+            context, request, request.principal, operation.permission, name=operation.name
         )
         try:
             return await handle(context, request)

@@ -10,6 +10,7 @@ once it is allowed, so those checks can also raise RateLimited.
 import re
 from collections.abc import Mapping
 from typing import Final
+from urllib.parse import urlencode
 
 import msgspec
 
@@ -28,11 +29,13 @@ from gateway.domain.access import (
 from gateway.domain.history_access import is_history_permitted
 from gateway.domain.policy.access_request import ANONYMOUS_CALLER, AccessRequest, PolicyCaller
 from gateway.domain.policy.evaluation import evaluate
+from gateway.domain.policy.operation_inputs import is_input_of
 from gateway.domain.replication import REPLICA_HEADER
 from gateway.domain.tags import Tags
 from gateway.domain.versions import VersionIdKind, classify_version_id, version_bytes
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.multipart import uploads
+from gateway.metadata.records import ObjectRecord
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import Principal, S3Request
 from gateway.s3.sigv4 import copy_presigned_query_headers
@@ -83,6 +86,8 @@ _LIST_BUCKETS: Final = "s3:ListAllMyBuckets"
 _PRIVATE_ACLS: Final = frozenset({"private", "bucket-owner-read", "bucket-owner-full-control"})
 _DELETE_OBJECT_ACTION: Final = "s3:DeleteObject"
 _DELETE_OBJECTS_OPERATION: Final = "DeleteObjects"
+_WRITE_OFFSET_HEADER: Final = "x-amz-write-offset-bytes"
+_REDIRECT_HEADER: Final = "x-amz-website-redirect-location"
 _ANONYMOUS_MESSAGE: Final = "Anonymous users cannot {}.  Please authenticate."
 _ANONYMOUS_REJECTIONS: Final = {
     "CreateMultipartUpload": _ANONYMOUS_MESSAGE.format("initiate multipart uploads"),
@@ -110,6 +115,7 @@ class RequestAuthorizer:
     """Checks one request against policies and ACLs. Implements `gateway.s3.message.Authorizer`.
 
     `action` is checked on the request's object, or on its bucket if the request has no key.
+    `operation` is the operation's name, which decides the headers and parameters that conditions see.
     """
 
     __slots__ = (
@@ -117,10 +123,10 @@ class RequestAuthorizer:
         "_context",
         "_expected_owner",
         "_fixed_key",
+        "_implied_headers",
         "_is_initiator",
-        "_per_key",
+        "_operation",
         "_request",
-        "_upload_headers",
         "_version_id",
         "action",
         "principal",
@@ -132,17 +138,17 @@ class RequestAuthorizer:
         request: S3Request,
         principal: Principal,
         action: str,
-        *,
-        per_key: bool = False,
+        operation: str = "",
     ) -> None:
         self._context = context
         self._request = request
         self._bucket = request.bucket or ""
         self._fixed_key: str | None = None
-        self._version_id = request.query.get("versionId")
+        has_version = request.query and is_input_of(operation, "versionId")
+        self._version_id = request.query.get("versionId") if has_version else None
         self._expected_owner = request.get_header(EXPECTED_OWNER_HEADER)
-        self._per_key = per_key
-        self._upload_headers: Mapping[str, str] | None = None
+        self._operation = operation
+        self._implied_headers: Mapping[str, str] | None = None
         self._is_initiator = False
         self.action = action if self._version_id is None else _VERSION_ACTIONS.get(action, action)
         self.principal = principal
@@ -151,20 +157,43 @@ class RequestAuthorizer:
         self, bucket: str, key: str, version_id: str | None = None
     ) -> "Principal":
         """Return the principal with an authorizer for reading the source object of a copy."""
-        source = RequestAuthorizer(self._context, self._request, self.principal, "s3:GetObject")
+        source = RequestAuthorizer(
+            self._context, self._request, self.principal, "s3:GetObject", self._operation
+        )
         source._bucket, source._fixed_key, source._version_id = bucket, key, version_id
         source._expected_owner = self._request.get_header(EXPECTED_SOURCE_OWNER_HEADER)
         if version_id is not None:
             source.action = "s3:GetObjectVersion"
         return with_authorizer(self.principal, source)
 
-    def for_key(self, key: str, action: str, version_id: str | None = None) -> "Principal":
+    def for_key(
+        self, key: str, action: str, version_id: str | None = None, *, if_match: str | None = None
+    ) -> "Principal":
         """Return the principal with an authorizer for one object key in the request body."""
-        authorizer = RequestAuthorizer(self._context, self._request, self.principal, action)
+        # The request's headers describe its own key.
+        operation = self._operation if key == self._request.key else ""
+        authorizer = RequestAuthorizer(
+            self._context, self._request, self.principal, action, operation
+        )
+        if if_match is not None:
+            authorizer._implied_headers = {"if-match": if_match}
         authorizer._fixed_key, authorizer._version_id = key, version_id
         if version_id is not None:
             authorizer.action = _VERSION_ACTIONS.get(action, action)
         return with_authorizer(self.principal, authorizer)
+
+    def inherit_tags(self, tags: Tags) -> None:
+        """Make conditions on the request's tags test those that it takes from another object."""
+        self._implied_headers = {"x-amz-tagging": urlencode(tags)}
+
+    def inherit_attributes(self, record: ObjectRecord) -> None:
+        """Make conditions test the tags and storage class that a rename or an append keeps."""
+        implied = {"x-amz-tagging": urlencode(record.tags)}
+        if record.storage_class:
+            implied["x-amz-storage-class"] = record.storage_class
+        if self._operation != "RenameObject":  # an append ignores the header
+            implied[_REDIRECT_HEADER] = dict(record.headers).get(_REDIRECT_HEADER, "")
+        self._implied_headers = implied
 
     async def load_upload(self, upload_id: str) -> None:
         """Load the multipart upload that this request continues, for use in authorization.
@@ -178,7 +207,7 @@ class RequestAuthorizer:
         entry = await metadata.buckets.read_unchecked(self._bucket)
         upload, _ = await uploads.find(metadata, entry, self._object_key or "", parsed_id)
         if self.action == PUT_OBJECT:
-            self._upload_headers = {} if upload is None else dict(upload.record.begun_with)
+            self._implied_headers = {} if upload is None else dict(upload.record.begun_with)
         elif upload is not None and self.principal.account_id == upload.record.initiator:
             is_own = self.principal.identity_id in ("", upload.record.initiator_id)
             self._is_initiator = is_own and not self._follows_only_minio_rules(bucket_rules(entry))
@@ -231,8 +260,8 @@ class RequestAuthorizer:
     def check_bucket(self, entry: BucketEntry) -> None:
         """Raise AccessDenied unless the request is allowed on this bucket."""
         self._check_expected_owner(entry)
-        if self._per_key:
-            return
+        if self._operation == _DELETE_OBJECTS_OPERATION:
+            return  # each key is checked with `for_key`
         self._check_action(entry, None)
         if self._request.throttle is not None:
             self._request.throttle.admit_to_bucket(entry)
@@ -315,6 +344,12 @@ class RequestAuthorizer:
             if self._is_denied(rules, self.action, arn):
                 raise access_denied()
             return
+        if (
+            current is not None
+            and self._operation == "PutObject"
+            and _WRITE_OFFSET_HEADER in self._request.headers
+        ):
+            self.inherit_attributes(current.record)
         if not self._is_action_permitted(rules, self.action, arn, current):
             raise access_denied()
         if self.action == PUT_OBJECT:
@@ -435,7 +470,8 @@ class RequestAuthorizer:
             prefix,
             self._version_id,
             action,
-            self._upload_headers,
+            self._implied_headers,
+            self._operation,
         )
         return AccessRequest(to_policy_caller(self.principal), action, arn, condition_keys)
 
@@ -496,7 +532,7 @@ def with_authorizer(principal: Principal, authorizer: RequestAuthorizer) -> Prin
 def attach_authorizer(
     context: Context, request: S3Request, principal: Principal, action: str, *, name: str = ""
 ) -> Principal:
-    """Return the principal with an authorizer that checks `action` for this request.
+    """Return the principal with an authorizer that checks `action` for the operation `name`.
 
     Raises InvalidBucketOwnerAWSAccountID if an expected-owner header is malformed.
     """
@@ -511,10 +547,7 @@ def attach_authorizer(
     if request.query:
         # Operations also read these headers from the query, so policies must see them too.
         copy_presigned_query_headers(request)
-    authorizer = RequestAuthorizer(
-        context, request, principal, action, per_key=name == _DELETE_OBJECTS_OPERATION
-    )
-    return with_authorizer(principal, authorizer)
+    return with_authorizer(principal, RequestAuthorizer(context, request, principal, action, name))
 
 
 def is_action_allowed(principal: Principal, entry: BucketEntry, action: str, key: str) -> bool:

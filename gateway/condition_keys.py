@@ -8,13 +8,19 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final
-from urllib.parse import parse_qsl, unquote_plus
+from urllib.parse import unquote_plus
 
 import msgspec
 
 from gateway.domain.bucket_inventory import OPTIONAL_FIELDS
 from gateway.domain.encryption import ENCRYPTION_HEADER, KEY_ID_HEADER, KMS
 from gateway.domain.identity.iam_tags import tag_values
+from gateway.domain.policy.operation_inputs import (
+    HEADERS_WITH_CONDITION_KEYS,
+    NEW_OBJECT_HEADERS,
+    UPLOAD_STEPS,
+    is_input_of,
+)
 from gateway.domain.tags import Tags
 from gateway.s3.control import is_control_request, parse_removed_tag_keys
 from gateway.s3.documents.encryption import parse_encryption_update
@@ -27,7 +33,7 @@ from gateway.s3.documents.requests import (
     parse_tagging,
 )
 from gateway.s3.errors import S3Error
-from gateway.s3.headers import format_iso8601, parse_iso8601
+from gateway.s3.headers import TAGGING, format_iso8601, parse_iso8601, parse_tag_text
 from gateway.s3.message import Principal, S3Request
 from gateway.s3.sigv4 import parse_sigv4_timestamp
 
@@ -35,32 +41,9 @@ _PARAMETER_BY_CONDITION_KEY: Final = {
     "s3:prefix": "prefix",
     "s3:delimiter": "delimiter",
     "s3:max-keys": "max-keys",
-    "s3:versionid": "versionId",
 }
-_OBJECT_HEADERS: Final = (
-    *("x-amz-acl", "x-amz-grant-full-control", "x-amz-grant-read", "x-amz-grant-read-acp"),
-    *("x-amz-grant-write", "x-amz-grant-write-acp", "x-amz-storage-class"),
-    *("x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"),
-    *("x-amz-server-side-encryption-customer-algorithm", "x-amz-website-redirect-location"),
-)
-_HEADER_BY_CONDITION_KEY: Final = {
-    **{
-        f"s3:{name}": name
-        for name in (
-            *_OBJECT_HEADERS,
-            *("x-amz-metadata-directive", "x-amz-object-ownership", "x-amz-content-sha256"),
-            *("if-match", "if-none-match", "x-amz-bucket-namespace"),
-        )
-    },
-    "aws:referer": "referer",
-    "aws:useragent": "user-agent",
-}
-_CREATE_UPLOAD_HEADERS: Final = (
-    *_OBJECT_HEADERS,
-    *("x-amz-tagging", "x-amz-object-lock-mode", "x-amz-object-lock-retain-until-date"),
-    "x-amz-object-lock-legal-hold",
-)
-"""Headers that a client sends with CreateMultipartUpload but not with the upload's parts."""
+_HEADER_BY_CONDITION_KEY: Final = {f"s3:{name}": name for name in HEADERS_WITH_CONDITION_KEYS}
+_CLIENT_HEADER_BY_CONDITION_KEY: Final = {"aws:referer": "referer", "aws:useragent": "user-agent"}
 _EXISTING_TAG_PREFIX: Final = "s3:existingobjecttag/"
 _REQUEST_TAG_PREFIX: Final = "s3:requestobjecttag/"
 _PRINCIPAL_TAG_PREFIX: Final = "aws:principaltag/"
@@ -73,13 +56,12 @@ _FORM_DATE_HEADER: Final = "x-amz-date"
 """The signing time of a SigV4 form. PostObject copies the form field into this header."""
 _COPY_SOURCE_VERSION_SEPARATOR: Final = "?versionId="
 _DAY_MS: Final = 24 * 60 * 60 * 1000
-_UPLOAD_STEP_PARAMETERS: Final = frozenset({"uploads", "partNumber"})
-"""Query parameters of requests that need s3:PutObject but do not create an object yet."""
+_FORM_UPLOAD: Final = "PostObject"
 
 
 def upload_condition_headers(request: S3Request) -> tuple[tuple[str, str], ...]:
     """Return the CreateMultipartUpload headers that policies may test on later requests."""
-    headers = ((name, request.get_header(name)) for name in _CREATE_UPLOAD_HEADERS)
+    headers = ((name, request.get_header(name)) for name in NEW_OBJECT_HEADERS)
     return tuple((name, value) for name, value in headers if value is not None)
 
 
@@ -87,8 +69,9 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
     """Provides the values of policy condition keys for one request and the object it addresses.
 
     `prefix` overrides the query's prefix when checking whether a key may be listed. `action` is the
-    policy action being checked. `upload_headers` holds the CreateMultipartUpload headers of the
-    upload that the request continues.
+    policy action being checked. A header or parameter counts only if `operation` uses it.
+    `implied_headers` take precedence. They describe what the operation takes from elsewhere, such
+    as the headers of the upload that it continues, or the tags of the object that it copies.
     """
 
     request: S3Request
@@ -100,7 +83,8 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
     prefix: str | None = None
     version_id: str | None = None
     action: str = ""
-    upload_headers: Mapping[str, str] | None = None
+    implied_headers: Mapping[str, str] | None = None
+    operation: str = ""
 
     def values(self, key: str) -> Sequence[str] | None:
         if key.startswith(_EXISTING_TAG_PREFIX):
@@ -117,32 +101,40 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
             return tag_values(self._new_bucket_tags(), key[len(_BUCKET_TAG_PREFIX) :])
         if key == "s3:prefix" and self.prefix is not None:
             return (self.prefix,)
-        if key == "s3:versionid" and self.version_id is not None:
-            return (self.version_id,)
         argument = _PARAMETER_BY_CONDITION_KEY.get(key)
         if argument is not None:
-            return _as_condition_values(self.request.query.get(argument))
+            return _as_condition_values(self._parameter(argument))
         header = _HEADER_BY_CONDITION_KEY.get(key)
         if header is not None:
             return _as_condition_values(
                 self._header(header) or self._encryption_header_from_body(header)
             )
+        if key in _CLIENT_HEADER_BY_CONDITION_KEY:
+            return _nonempty_values(
+                self.request.headers.get(_CLIENT_HEADER_BY_CONDITION_KEY[key], "")
+            )
         rule = _COMPUTED_KEYS.get(key)
         return None if rule is None else rule(self)
 
     def _header(self, name: str) -> str | None:
-        if self.upload_headers is not None and name in _CREATE_UPLOAD_HEADERS:
-            return self.upload_headers.get(name)
-        return self.request.get_header(name)
+        if self.implied_headers and name in self.implied_headers:
+            return self.implied_headers[name]
+        return self.request.get_header(name) if is_input_of(self.operation, name) else None
+
+    def _parameter(self, name: str) -> str | None:
+        value = self.request.query.get(name) if is_input_of(self.operation, name) else None
+        return None if name == "max-keys" and not value else value  # empty means the default
+
+    def content_sha256(self) -> Sequence[str] | None:
+        """Return the declared hash of the body. A form's field of that name is not verified."""
+        if self.operation == _FORM_UPLOAD:
+            return None
+        return _nonempty_values(self.request.get_header("x-amz-content-sha256") or "")
 
     def _encryption_header_from_body(self, name: str) -> str | None:
         """Return an encryption condition key's value from an UpdateObjectEncryption body."""
-        request = self.request
-        if (
-            name not in (ENCRYPTION_HEADER, KEY_ID_HEADER)
-            or not request.key
-            or "encryption" not in request.query
-        ):
+        request, names = self.request, (ENCRYPTION_HEADER, KEY_ID_HEADER)
+        if self.operation != "UpdateObjectEncryption" or name not in names:
             return None
         try:
             update = parse_encryption_update(request.document)
@@ -151,19 +143,17 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
         return update.key_arn or None if name == KEY_ID_HEADER else KMS
 
     def _request_tags(self) -> Tags:
-        header = self._header("x-amz-tagging")
-        if header is not None:
-            return tuple(parse_qsl(header, keep_blank_values=True, max_num_fields=100))
-        if "tagging" not in self.request.query or not self.request.document:
-            return ()
+        """Return the tags that the operation will store, parsed as the operation parses them."""
         try:
-            return tuple(parse_tagging(self.request.document))
+            if self.operation == "PutObjectTagging":
+                return tuple(parse_tagging(self.request.document))
+            return parse_tag_text(self._header(TAGGING) or "")
         except (S3Error, ValueError):
-            return ()  # the operation rejects the body when it decodes it
+            return ()  # the operation rejects the tags when it decodes them
 
     def retention(self) -> tuple[str | None, str | None]:
         """Return the retention mode and the retain-until date that the request sets."""
-        if "retention" not in self.request.query:
+        if self.operation != "PutObjectRetention":
             until = self._header("x-amz-object-lock-retain-until-date")
             return self._header("x-amz-object-lock-mode"), until
         try:
@@ -179,7 +169,7 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
 
     def legal_hold(self) -> str | None:
         """Return the legal hold status that the request sets: ON, OFF or None."""
-        if "legal-hold" not in self.request.query:
+        if self.operation != "PutObjectLegalHold":
             return self._header("x-amz-object-lock-legal-hold")
         try:
             return "ON" if parse_legal_hold(self.request.document) else "OFF"
@@ -190,7 +180,7 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
         """Return whether an s3:PutObject request creates an object, as a condition value."""
         if self.action != "s3:PutObject":
             return None
-        return ("false",) if _UPLOAD_STEP_PARAMETERS & self.request.query.keys() else ("true",)
+        return ("false",) if self.operation in UPLOAD_STEPS else ("true",)
 
     def _new_bucket_configuration(self) -> BucketConfiguration:
         """Return the request's CreateBucket configuration, which is empty for other requests."""
@@ -244,15 +234,15 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
         if not self.principal.access_key:
             return "", ""
         query, authorization = self.request.query, self.request.headers.get("authorization", "")
-        if "X-Amz-Algorithm" in query:
-            return "AWS4-HMAC-SHA256", "REST-QUERY-STRING"
-        if "Signature" in query:
-            return "AWS", "REST-QUERY-STRING"
-        if not authorization:
+        if self.operation == _FORM_UPLOAD:
             return (
                 "AWS4-HMAC-SHA256" if _FORM_DATE_HEADER in self.request.headers else "AWS",
                 "POST",
             )
+        if "X-Amz-Algorithm" in query:
+            return "AWS4-HMAC-SHA256", "REST-QUERY-STRING"
+        if "Signature" in query:
+            return "AWS", "REST-QUERY-STRING"
         version = "AWS4-HMAC-SHA256" if authorization.startswith("AWS4") else "AWS"
         return version, "REST-HEADER"
 
@@ -261,7 +251,7 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
         version, where = self.signature()
         if version == "AWS":
             return ("0",)
-        text = self.request.query.get("X-Amz-Date", "")
+        text = self.request.query.get("X-Amz-Date", "") if where == "REST-QUERY-STRING" else ""
         if where == "POST":
             text = self.request.headers.get(_FORM_DATE_HEADER, "")
         signed_at = parse_sigv4_timestamp(text)
@@ -317,6 +307,8 @@ def _token_issue_time(keys: RequestConditionKeys) -> Sequence[str] | None:
 
 _COMPUTED_KEYS: Final[dict[str, Callable[[RequestConditionKeys], Sequence[str] | None]]] = {
     "s3:x-amz-copy-source": RequestConditionKeys.copy_source,
+    "s3:x-amz-content-sha256": RequestConditionKeys.content_sha256,
+    "s3:versionid": lambda keys: _as_condition_values(keys.version_id),
     "s3:requestobjecttagkeys": RequestConditionKeys.request_tag_keys,
     "s3:object-lock-mode": lambda keys: _as_condition_values(keys.retention()[0]),
     "s3:object-lock-retain-until-date": lambda keys: _as_condition_values(keys.retention()[1]),

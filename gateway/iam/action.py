@@ -40,6 +40,8 @@ class ActionCall:
     principal: Principal
     form: IamForm
     http_context: CallHttpContext | None = None
+    action_name: str = ""
+    """Decides which parameters policy conditions see."""
 
     @property
     def identities(self) -> Identities:

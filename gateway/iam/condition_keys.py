@@ -6,6 +6,7 @@ from gateway.authorization import to_policy_caller
 from gateway.condition_keys import RequestConditionKeys
 from gateway.domain.identity.iam_tags import tag_values
 from gateway.domain.policy.access_request import AccessRequest
+from gateway.domain.policy.operation_inputs import is_input_of
 from gateway.domain.tags import Tags
 from gateway.iam.action import ActionCall
 
@@ -58,12 +59,15 @@ def call_condition_keys(
     resource_tags: Tags = (),
 ) -> IamConditionKeys:
     """Return the condition keys for a call on a resource that belongs to the account `owner`."""
+    name = call.action_name
     parameter_keys: dict[str, Sequence[str]] = {
         key: (value,)
         for key, parameter in _PARAMETER_BY_CONDITION_KEY.items()
-        if (value := call.form.get(parameter)) is not None
+        if is_input_of(name, parameter) and (value := call.form.get(parameter)) is not None
     }
-    if keys := call.form.raw_tag_keys():
+    tags = call.form.raw_tags() if is_input_of(name, "Tags") else ()
+    removed = call.form.raw_removed_tag_keys() if is_input_of(name, "TagKeys") else ()
+    if keys := (*(key for key, _ in tags), *removed):
         parameter_keys["aws:tagkeys"] = keys
     context, request = call.required_http_context.context, call.required_http_context.request
     request_keys = RequestConditionKeys(
@@ -72,7 +76,7 @@ def call_condition_keys(
     return IamConditionKeys(
         request_keys,
         {**parameter_keys, **(extra_keys or {})},
-        request_tags=call.form.raw_tags(),
+        request_tags=tags,
         resource_tags=resource_tags,
     )
 

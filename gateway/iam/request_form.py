@@ -191,12 +191,9 @@ class IamForm:
             for number, key in enumerate(keys, 1)
         )
 
-    def raw_tag_keys(self) -> tuple[str, ...]:
-        """Return the keys of the tags that the request sets or removes, without validating them."""
-        return (
-            *self._raw_members(_TAG_PARAMETER_PREFIX + "{}.Key"),
-            *self._raw_members("TagKeys.member.{}"),
-        )
+    def raw_removed_tag_keys(self) -> tuple[str, ...]:
+        """Return the TagKeys.member.N parameters without validating them."""
+        return tuple(self._raw_members("TagKeys.member.{}"))
 
     def _raw_members(self, name: str) -> list[str]:
         values: list[str] = []

@@ -105,7 +105,7 @@ class IamService:
         http.operation = action.name
         http.identity = format_action_identities(form)
         http_context = CallHttpContext(self._context, request, self.provider_keys)
-        call = ActionCall(self._context.metadata, principal, form, http_context)
+        call = ActionCall(self._context.metadata, principal, form, http_context, action.name)
         await authorize(action, call)
         result = await action.handle(call)
         return success_response(action.service, action.name, result, http.request_id)

@@ -143,12 +143,14 @@ class MinioCaller:
 
     async def require_permission(self, name: str, **parameters: str) -> None:
         """Raise AccessDenied unless the caller may run the IAM action with these parameters."""
-        await authorize(ACTIONS[name], self._iam_call(self._iam_principal, parameters))
+        await authorize(ACTIONS[name], self._iam_call(self._iam_principal, parameters, name))
 
-    def _iam_call(self, principal: Principal, parameters: Mapping[str, str]) -> ActionCall:
+    def _iam_call(
+        self, principal: Principal, parameters: Mapping[str, str], name: str = ""
+    ) -> ActionCall:
         http_context = self.http_context
         return ActionCall(
-            http_context.context.metadata, principal, IamForm(parameters), http_context
+            http_context.context.metadata, principal, IamForm(parameters), http_context, name
         )
 
     async def run_action(self, name: str, **parameters: str) -> Any:

@@ -7,8 +7,6 @@ import json
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-import msgspec
-
 from gateway.authorization import RequestAuthorizer, has_minio_policy
 from gateway.domain.identity.iam import USER
 from gateway.domain.policy.minio.canned import CANNED_POLICIES
@@ -67,9 +65,7 @@ async def account_info(caller: MinioCaller, _request: MinioAdminRequest) -> Any:
     """Return the caller's name and policy, and the buckets of its account that it may use."""
     context, principal = caller.http_context.context, caller.principal
     metadata = context.metadata
-    # Without the query, a `prefix` parameter cannot satisfy a policy that allows only one folder.
-    request = msgspec.structs.replace(caller.http_context.request, query={}, raw_query=b"")
-    authorizer = RequestAuthorizer(context, request, principal, "s3:ListBucket")
+    authorizer = RequestAuthorizer(context, caller.http_context.request, principal, "s3:ListBucket")
     buckets, after, has_more = [], "", True
     while has_more:
         page = await metadata.buckets.list_owned(

@@ -6,6 +6,7 @@ from binascii import a2b_qp
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
+from urllib.parse import unquote_plus
 
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 
@@ -14,6 +15,8 @@ MAX_METADATA_BYTES: Final = 2048
 
 Source: S3 User Guide, "Working with object metadata".
 """
+TAGGING: Final = "x-amz-tagging"
+_BROKEN_ESCAPE: Final = re.compile("%(?![0-9A-Fa-f]{2})")
 METADATA_PREFIX: Final = "x-amz-meta-"
 DEFAULT_CONTENT_TYPE: Final = "binary/octet-stream"
 REPLICATION_AND_IMPORT_HEADERS: Final = (
@@ -416,3 +419,38 @@ def response_overrides(query: Mapping[str, str]) -> dict[str, str]:
 
 def quote_etag(etag: str) -> str:
     return f'"{etag}"'
+
+
+def parse_tag_text(text: str) -> tuple[tuple[str, str], ...]:
+    """Parse percent-encoded `key=value&key=value` tags.
+
+    Empty entries are skipped, because some clients leave a trailing `&`.
+    """
+    tags: list[tuple[str, str]] = []
+    for pair in text.split("&"):
+        if not pair:
+            continue
+        key, _, value = pair.partition("=")
+        tags.append((_decode_tag_component(key, text), _decode_tag_component(value, text)))
+    if len({key for key, _ in tags}) < len(tags):
+        raise _malformed_tagging(text)
+    return tuple(tags)
+
+
+def _decode_tag_component(text: str, whole: str) -> str:
+    if _BROKEN_ESCAPE.search(text) is not None:
+        raise _malformed_tagging(whole)
+    try:
+        # Headers are decoded as latin-1, so first recover any unescaped UTF-8.
+        return unquote_plus(text.encode("latin-1").decode("utf-8"), errors="strict")
+    except UnicodeError:
+        raise _malformed_tagging(whole) from None
+
+
+def _malformed_tagging(text: str) -> S3Error:
+    return invalid_argument(
+        TAGGING,
+        text,
+        "The header 'x-amz-tagging' shall be encoded as UTF-8 then URLEncoded URL query parameters "
+        "without tag name duplicates.",
+    )

@@ -10,10 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 from urllib.parse import quote, urlencode
 
-from msgspec.structs import replace
-
-from gateway.authorization import RequestAuthorizer, get_authorizer
-from gateway.context import Context
+from gateway.authorization import get_authorizer
 from gateway.domain.encryption import CUSTOMER_ALGORITHM_HEADER
 from gateway.domain.imports import public_version_id
 from gateway.domain.version_listing import VersionItem
@@ -37,8 +34,6 @@ from gateway.s3.xml import element
 
 _OBJECTS_PER_EVENT_LOOP_TURN: Final = 50
 """How many objects are rendered before other requests get a turn."""
-_LISTING_ONLY_PARAMETERS: Final = ("delimiter", "max-keys", "prefix", "versionId")
-"""Listing parameters that are hidden from policies when the read of each object is authorized."""
 _INVALID_IN_NAME: Final = re.compile(r"[^A-Za-z0-9._-]")
 
 
@@ -53,16 +48,11 @@ def wants_metadata(request: S3Request) -> bool:
 class MetadataRenderer:
     """Authorizes and renders the metadata and tags of the objects on one page of a listing."""
 
-    def __init__(self, context: Context, request: S3Request, bucket: BucketEntry) -> None:
+    def __init__(self, request: S3Request, bucket: BucketEntry) -> None:
         self._bucket = bucket
         self._principal = get_principal(request)
-        self._authorizer: RequestAuthorizer | None = None
+        self._authorizer = get_authorizer(self._principal)
         self._count = 0
-        if (authorizer := get_authorizer(self._principal)) is not None:
-            query = {k: v for k, v in request.query.items() if k not in _LISTING_ONLY_PARAMETERS}
-            self._authorizer = RequestAuthorizer(
-                context, replace(request, query=query), authorizer.principal, authorizer.action
-            )
 
     async def render(
         self,

@@ -177,7 +177,7 @@ async def _list_bucket_objects(context: Context, params: ListObjectsInput) -> Li
     result = await list_objects(context, params, entry, context.metadata.pages(entry))
     if params.metadata_request is None:
         return result
-    renderer = MetadataRenderer(context, params.metadata_request, entry)
+    renderer = MetadataRenderer(params.metadata_request, entry)
     metadata = []
     for key, value in zip(result.listing.keys, result.listing.values, strict=True):
         record = record_or_placeholder(entry.object_key(key.decode()), value)

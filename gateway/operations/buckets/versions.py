@@ -118,7 +118,7 @@ async def _list_versions(context: Context, request: S3Request) -> S3Response:
     owners = await owner_elements(context, entry, [item.value for item in listing.items], principal)
     metadata = [""] * len(listing.items)
     if with_metadata:
-        renderer = MetadataRenderer(context, request, entry)
+        renderer = MetadataRenderer(request, entry)
         metadata = [await renderer.render_version(item) for item in listing.items]
 
     head = [

@@ -73,7 +73,7 @@ async def _render_metadata(
 ) -> list[str]:
     """Render the metadata and tags of past objects, with the same checks as for reading them."""
     bucket, principal = as_history_bucket(entry), get_principal(request)
-    renderer = MetadataRenderer(context, request, bucket)
+    renderer = MetadataRenderer(request, bucket)
     record_keys = [entry.object_key(key.decode()) for key in keys]
     rendered = []
     for state in await context.metadata.bucket_history.lookup_many(entry, point, record_keys):

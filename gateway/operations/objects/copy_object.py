@@ -236,9 +236,12 @@ async def _copy_object(
 ) -> S3Response:
     attempts = Attempts(S3Error(ErrorCode.OPERATION_ABORTED), limit=5)
     while await attempts.next():
+        found = await _find_source_of_tags(context, copy)
         entry, previous = await context.metadata.lookup(copy.bucket, copy.key, copy.principal)
         _reject_unchanged_copy(context, copy, entry)
-        source_bucket, source = await find_copy_source(context, copy.source, copy.principal)
+        source_bucket, source = found or await find_copy_source(
+            context, copy.source, copy.principal
+        )
         if copy.tags is None and source.record.tags:
             await _authorize_tag_copy(context, copy, source_bucket, source, entry)
         check_write_conditions(copy.conditions, entry.object_key(copy.key), previous)
@@ -283,6 +286,18 @@ async def _copy_object(
                 raise
             continue
         return _encode_response(committed, _build_response_headers(copy, entry, source, committed))
+
+
+async def _find_source_of_tags(
+    context: Context, copy: CopyObjectInput
+) -> tuple[BucketEntry, ObjectEntry] | None:
+    """Look up the source first if policies for the destination must test the tags copied from it."""
+    authorizer = get_authorizer(copy.principal)
+    if authorizer is None or copy.tags is not None:
+        return None
+    source_bucket, source = await find_copy_source(context, copy.source, copy.principal)
+    authorizer.inherit_tags(source.record.tags)
+    return source_bucket, source
 
 
 async def _authorize_tag_copy(

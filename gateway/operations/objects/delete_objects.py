@@ -198,7 +198,7 @@ async def _handle_delete_objects(context: Context, request: S3Request) -> S3Resp
     for position, each in enumerate(document.objects):
         try:
             item = _parse_item(each, bypass=bypass)
-            await _authorize_item(context, entry, principal, item, lookups)
+            await _authorize_item(context, entry, principal, item, each.etag, lookups)
             items.append((position, item))
         except S3Error as error:
             outcomes[position] = error
@@ -214,6 +214,7 @@ async def _authorize_item(
     entry: BucketEntry,
     principal: Principal,
     item: DeleteItem,
+    etag: str | None,
     lookups: _LookupsByKey,
 ) -> None:
     """Raise AccessDenied unless the caller may delete this key of a DeleteObjects request."""
@@ -222,7 +223,7 @@ async def _authorize_item(
         return
     version_id = None if item.version is None else format_version_id(item.version)
     # Look up the object, because the ACL check depends on its owner.
-    caller = authorizer.for_key(item.key, _PERMISSION, version_id)
+    caller = authorizer.for_key(item.key, _PERMISSION, version_id, if_match=etag)
     if item.key in lookups:
         check_object_access(*lookups[item.key], caller)
     else:

@@ -43,7 +43,6 @@ from gateway.operations.objects.put_object import (
     commit_object,
     get_payload,
 )
-from gateway.operations.objects.tag_headers import TAGGING
 from gateway.operations.objects.versions import version_headers, written_version_id
 from gateway.operations.storage_class import parse_storage_class, resolve_storage
 from gateway.s3.addressing import check_key_length, object_url
@@ -51,7 +50,7 @@ from gateway.s3.checksums import ChecksumAlgorithm, Digests
 from gateway.s3.documents.requests import parse_tagging
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.form import FormFile, is_form, parse_boundary, read_form
-from gateway.s3.headers import text_to_header_value
+from gateway.s3.headers import TAGGING, text_to_header_value
 from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.payload import (
     declared_checksum,
@@ -110,11 +109,15 @@ async def _post_object(context: Context, request: S3Request) -> S3Response:
     # Policies must see the form's fields. Discard real headers and parameters about the object.
     request.headers = {**_without_object_fields(request.headers), **headers}
     request.query = _without_object_fields(request.query)
+    request.headers.pop(TAGGING, None)  # only the field `tagging` sets tags
     if tags:
         request.headers[TAGGING] = urlencode(tags)
-    if (signed_at := fields.get("x-amz-date")) is not None:
-        request.headers["x-amz-date"] = signed_at
-    request.principal = principal = attach_authorizer(context, request, principal, PUT_OBJECT)
+    request.headers.pop("x-amz-date", None)
+    if "x-amz-algorithm" in fields:  # a SigV2 form ignores the date
+        request.headers["x-amz-date"] = fields["x-amz-date"]
+    request.principal = principal = attach_authorizer(
+        context, request, principal, PUT_OBJECT, name=_OPERATION_NAME
+    )
     minimum, maximum = size_range or (0, OBJECT_SIZE_BYTES_MAX)
     file.bounds = (minimum, min(maximum, OBJECT_SIZE_BYTES_MAX))
 

@@ -116,7 +116,7 @@ def _parse_source(text: str | None) -> str:
 
 async def _rename_object(context: Context, request: S3Request) -> S3Response:
     params = _decode_request(request)
-    entry, _ = await context.metadata.lookup(params.bucket, params.key, params.principal)
+    entry = await context.metadata.buckets.read_unchecked(params.bucket)  # see `_authorize`
     rename = RenameRequest(
         entry.object_key(params.source),
         entry.object_key(params.key),
@@ -149,8 +149,11 @@ def _authorize(
     existing: ObjectEntry | None,
 ) -> None:
     """Raise AccessDenied unless the caller may read and delete the source and write the new key."""
-    check_object_access(entry, existing, params.principal)
     authorizer = get_authorizer(params.principal)
+    renamed = source or existing  # a retry finds the object under its new key
+    if authorizer is not None and renamed is not None:
+        authorizer.inherit_attributes(renamed.record)
+    check_object_access(entry, existing, params.principal)
     for action in _SOURCE_ACTIONS:
         principal = params.principal
         if authorizer is not None:

@@ -138,7 +138,9 @@ class _ArchiveExtractor:
         """Return the PutObject request for a key, with its own authorizer."""
         request = replace(self._request, key=key, headers=headers, principal=None)
         # The authorizer gets a copy without the principal, which avoids a reference cycle.
-        principal = attach_authorizer(self._context, request, self._principal, PUT_OBJECT)
+        principal = attach_authorizer(
+            self._context, request, self._principal, PUT_OBJECT, name="PutObject"
+        )
         return replace(request, principal=principal)
 
     def _decode_entry(self, entry: ArchiveEntry, body: UndecodedBody) -> PutObjectInput | None:

@@ -101,4 +101,4 @@ def test_tags_are_returned_as_sent() -> None:
         }
     )
     assert form.raw_tags() == (("aws:x", "1"), ("!", ""))
-    assert form.raw_tag_keys() == ("aws:x", "!", "gone")
+    assert form.raw_removed_tag_keys() == ("gone",)
