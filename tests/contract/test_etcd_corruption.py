@@ -1,7 +1,9 @@
 """One etcd member with a flipped bit in its database never overrules the other two."""
 
 import contextlib
+from typing import Any
 
+import msgspec
 import pytest
 
 from gateway.metadata import keys
@@ -10,6 +12,7 @@ from gateway.metadata.transactions.blob_groups import queue_garbage_put
 from ops.admin.record_checksums import add_checksums
 from ops.config.process_settings import ClusterSettings
 from ops.keeper.gc.garbage import GarbageCollector
+from ops.keeper.repair.damaged_records import DamagedRecordRepair
 from ops.store.cluster_settings import join_etcd, open_cluster_store
 from placement.errors import MetastoreUnavailable
 from placement.ids import BucketId
@@ -168,3 +171,24 @@ async def test_an_upgraded_cluster_gets_checksums_only_by_command(etcd_cluster, 
         assert await running.list_without_checksum(everything) == ([], None)
     finally:
         await running.close()
+
+
+async def test_record_without_an_intact_member_is_restored_only_as_it_was():
+    drives, stored = Cluster(), {}
+    no_snapshots: Any = None
+    for number, name in enumerate((b"plain", b"held")):
+        key = keys.current_object_key(BucketId(bytes(8)), name)
+        await drives.store(number, 4, 100, key)
+        first = decode(ObjectRecord, (await drives.metastore.range(Range(key))).kvs[0].value)
+        stored[key] = msgspec.structs.replace(first, legal_hold=name == b"held")
+    with contextlib.closing(EtcdCluster(1)) as cluster:
+        await write(cluster, *(Put(key, encode(record)) for key, record in stored.items()))
+        flip_bit(cluster, 0, *(encode(record)[:30] for record in stored.values()))
+        async with client_of_first_member(cluster) as store:
+            repair = DamagedRecordRepair(store, no_snapshots, {"local": drives.node})
+            for kv in await store.get_many(list(stored)):
+                repair.add_damaged_record(kv)
+            await repair.repair()
+            plain, _ = await store.get_many(list(stored))
+    assert plain.value == encode(stored[plain.key])
+    assert repair.left == (f"held in bucket {bytes(8).hex()}",)
