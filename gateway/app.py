@@ -154,7 +154,7 @@ class Gateway:
             await require_task()
         if operation.authenticates_itself:
             return await self._execute_form_upload(operation, request, http, verified)
-        reject_unsupported_headers(operation.name, request.headers, request.query)
+        reject_unsupported_headers(operation.name, request.headers, request.query, request.key)
         principal = request.principal
         if principal is not None and can_use_owner_fast_path(self._context, request, principal):
             if request.throttle is not None:

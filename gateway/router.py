@@ -1,5 +1,6 @@
 """Routes a request to the most specific operation that matches it."""
 
+import re
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
@@ -29,6 +30,8 @@ _ALL_PARAMETERS: Final = _ORDINARY_PARAMETERS.union(
 )
 """Query parameters that may lack a value in a read, or in a write to a subresource like `?acl`."""
 _UPLOAD_PARAMETERS: Final = frozenset({"partNumber", "uploadId"})
+_PART: Final = "part"
+"""GetPart's subresource. It selects nothing unless the request reads an upload."""
 
 _EXTENSION_PARAMETERS: Final = {
     ResourceKind.SERVICE: frozenset({"events", "max-directory-buckets"}),
@@ -36,6 +39,17 @@ _EXTENSION_PARAMETERS: Final = {
     ResourceKind.OBJECT: frozenset({"append", "lambdaArn"}),
 }
 """Query parameters that select other vendors' S3 extensions, each on only one kind of resource."""
+
+_FOREIGN_SUBRESOURCES: Final = frozenset(
+    {
+        *("billing", "cname", "compliance", "compose", "domain", "endpoint", "layout", "live"),
+        *("mdsearch", "origin", "query", "quota", "referer", "searchmetadata", "stat"),
+        *("storageinfo", "style", "symlink", "usage", "worm"),
+    }
+)
+"""Subresources of other vendors' stores whose names are a single word."""
+_COMPOUND_NAME: Final = re.compile(r"[a-z]+(?:-[a-z]+|[A-Z][A-Za-z]+)+")
+"""The form of a subresource's name that has several words, as in object-lock or metadataTable."""
 
 _SDK_HEADER: Final = "amz-sdk-invocation-id"
 """A header that the AWS SDKs send with every request."""
@@ -135,7 +149,7 @@ class Router:
             for group in groups.values()
             for route in group
             for name, value in route.query
-            if value is None and name not in _ALL_PARAMETERS
+            if value is None and name not in _ALL_PARAMETERS and name != _PART
         )
         self._selectors = {
             resource: self._subresources | names
@@ -173,9 +187,11 @@ class Router:
         if best.operation is None:
             raise _not_implemented(best.name)
         if query:
+            if _PART in query and best.name == "ListParts":
+                raise _not_implemented(_PART)
             if "" in query.values() or not self._selectors[resource].isdisjoint(query):
                 self._reject_subresources(best.operation, query, headers)
-            if not best.query and method not in _READ_METHODS:
+            if not best.query and method in ("PUT", "DELETE"):
                 _reject_stray_parameters(method, resource, query)
         return best.operation
 
@@ -184,23 +200,28 @@ class Router:
     ) -> None:
         """Raise NotImplemented if the query may name a subresource other than the operation's own.
 
-        An unknown parameter without a value may be a subresource that is newer than this program.
-        Reads ignore it only if it is a cache buster: it does not begin with a letter, or it is on
-        a download that no AWS SDK sent, as web pages append arbitrary text to their links. Such a
-        link may also give a value to the name of a subresource.
+        An unknown parameter without a value may be a subresource that is newer than this program,
+        so it never lets a request overwrite or delete a whole object or bucket. Other requests are
+        rejected only if its name suggests a subresource. Web pages append arbitrary text to the
+        URLs of their downloads and forms, and may also give a value to the name of a subresource.
         """
         method, resource = operation.match.method, operation.match.resource
         own = [text.partition("=")[0] for text in operation.match.query]
-        is_link = operation.is_object_read and _SDK_HEADER not in headers
-        known = _EXTENSION_PARAMETERS[resource] if is_link else self._selectors[resource]
-        ordinary = _ALL_PARAMETERS if own or method in _READ_METHODS else _ORDINARY_PARAMETERS
+        is_from_sdk, is_read = _SDK_HEADER in headers, method in _READ_METHODS
+        is_link = operation.is_object_read and not is_from_sdk
+        is_from_page = is_link or operation.authenticates_itself
+        known = _EXTENSION_PARAMETERS[resource] if is_from_page else self._selectors[resource]
+        ordinary = _ALL_PARAMETERS if own or is_read else _ORDINARY_PARAMETERS
         for name in _find_possible_subresources(query, known, ordinary):
-            if name in own:
+            if name in own or (name == "append" and is_read):
                 continue
             if name in _BUCKET_ONLY_MESSAGES and operation.name == "GetObject":
                 raise S3Error(ErrorCode.INVALID_REQUEST, _BUCKET_ONLY_MESSAGES[name])
-            is_known = name in self._selectors[resource]
-            if is_known or method not in _READ_METHODS or (name[:1].isalpha() and not is_link):
+            if (
+                name in self._selectors[resource]
+                or not (own or is_read)
+                or (not is_link and _may_be_subresource(name, is_from_sdk=is_from_sdk))
+            ):
                 raise _not_implemented(name)
 
     def _find_best_route(
@@ -236,6 +257,16 @@ def _find_possible_subresources(
         for name, value in query.items()
         if name in known or not (value or name in ordinary or name.startswith(("x-", "X-")))
     ]
+
+
+def _may_be_subresource(name: str, *, is_from_sdk: bool) -> bool:
+    """Return whether an unknown parameter without a value is more than a cache buster.
+
+    An AWS SDK is the first client to know a new subresource, and adds no parameters of its own.
+    """
+    if not name[:1].isalpha() or "cache" in name.lower():
+        return False
+    return is_from_sdk or name in _FOREIGN_SUBRESOURCES or bool(_COMPOUND_NAME.fullmatch(name))
 
 
 def _conflict_error(first: _Route, second: _Route) -> S3Error:

@@ -15,6 +15,7 @@ from gateway.domain.versions import VersionIdKind, classify_version_id, format_v
 from gateway.metadata.entries import BucketEntry, CommittedDelete, ObjectEntry
 from gateway.metadata.errors import MetadataError
 from gateway.metadata.objects.commits import DeleteRequest
+from gateway.metadata.objects.folders import has_other_records
 from gateway.metadata.objects.version_deletes import VersionDelete
 from gateway.metadata.record_authorization import check_object_access
 from gateway.operation import (
@@ -41,6 +42,7 @@ from gateway.s3.headers import parse_digits, parse_etags, parse_http_date, parse
 from gateway.s3.message import ObjectAccessLogRecord, Principal, S3Request, S3Response
 from gateway.s3.payload import Payload
 from gateway.s3.unrepresentable import replace_forbidden_characters
+from gateway.s3.unsupported_headers import FORCE_DELETE_HEADER
 from gateway.s3.xml import escape, xml_response
 from placement.errors import PlacementError
 
@@ -91,11 +93,34 @@ async def _handle_delete_object(context: Context, request: S3Request) -> S3Respo
         bypasses_governance(request.headers),
     )
     cause = build_event_cause(request, REMOVED_EVENT)
+    if request.headers.get(FORCE_DELETE_HEADER, "").lower() not in ("", "false"):
+        await _reject_wider_delete(context, request.bucket, get_principal(request), item)
     result = await _delete_object(context, request.bucket, get_principal(request), item, cause)
     headers = version_headers(result.version)
     if result.marker:
         headers.append((DELETE_MARKER, "true"))
     return S3Response(204, headers)
+
+
+async def _reject_wider_delete(
+    context: Context, bucket: str, principal: Principal, item: DeleteItem
+) -> None:
+    """Raise NotImplemented unless a forced delete has the same result as an ordinary one.
+
+    In MinIO, it removes every version of the key and the folder of that name, and leaves no marker.
+    """
+    metadata = context.metadata
+    entry, _ = await metadata.lookup(bucket, item.key, principal)
+    deleted = entry.object_key(item.key)
+    if entry.record.versioning:
+        if item.version is None:
+            raise not_implemented_header(FORCE_DELETE_HEADER, operation="DeleteObject")
+        _, version = await metadata.versions.lookup(bucket, item.key, principal, item.version)
+        deleted = b"" if version is None else version.record_key
+    elif item.version:  # only the null version can exist
+        deleted = b""
+    if await has_other_records(metadata.metastore, entry, item.key, deleted):
+        raise not_implemented_header(FORCE_DELETE_HEADER, operation="DeleteObject")
 
 
 def _parse_conditions(headers: Mapping[str, str]) -> DeleteConditions | None:

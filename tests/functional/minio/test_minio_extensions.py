@@ -174,6 +174,7 @@ def test_unsupported_extensions_are_rejected(
 ) -> None:
     s3.put_object(Bucket=bucket, Key="a.zip/b", Body=b"not from the archive")
     mc = Mc(tmp_path, new=url_with_keys(store.endpoint, store.credentials))
+    s3.put_object(Bucket=bucket, Key="a.zip/b/c")
     for command in ("ls --zip", "cat --zip", "rm --force --purge"):
         done = mc.run("--json", *command.split(), f"new/{bucket}/a.zip/b")
         assert json.loads(done.stdout.splitlines()[0])["status"] == "error", command
@@ -188,5 +189,5 @@ def test_unsupported_extensions_are_rejected(
         s3.put_object_retention, Bucket=bucket, Key="a.zip/b", Retention={"EventHold": "ON"}
     )
     assert hold == ("NotImplemented", 501)
-    assert [key for key, _, _ in listed(client, bucket, "a.zip/")] == ["a.zip/b"]
+    assert [key for key, _, _ in listed(client, bucket, "a.zip/")] == ["a.zip/b", "a.zip/b/"]
     mc("rb", "--force", f"new/{bucket}")

@@ -91,6 +91,14 @@ def code_of(method: str, path: str, headers: dict[str, str] | None = None) -> Er
         ("GET", "/b/font.woff2?1422089097", None, "GetObject"),
         ("HEAD", "/b/font.woff2?cachebuster&v=2", None, "HeadObject"),
         ("GET", "/b/font.eot?iefix", None, "GetObject"),
+        ("GET", "/b?nocache", None, "ListObjects"),
+        ("GET", "/b?list-type=2&no-cache", SDK, "ListObjectsV2"),
+        ("GET", "/b?versions&t9fz3k", None, "ListObjectVersions"),
+        ("GET", "/?refresh", None, "ListBuckets"),
+        ("GET", "/b/k?append=true&part", None, "GetObject"),
+        ("PUT", "/b/k?part=2", None, "PutObject"),
+        ("PUT", "/b/k?partNumber=1&uploadId=x&retry", None, "UploadPart"),
+        ("POST", "/b?delete&nocache", None, "DeleteObjects"),
         ("GET", "/b/k?events&part=2", None, "GetObject"),
         ("GET", "/b/k?x-id=GetObject&v=3&_=123&1699999999&x-user", SDK, "GetObject"),
         ("GET", "/b?list-type=2&_=123&1699999999&x-user&unsorted=true", None, "ListObjectsV2"),
@@ -121,6 +129,10 @@ def test_routes(method: str, path: str, headers: dict[str, str] | None, name: st
         ("HEAD", "/b/k?versions", ErrorCode.NOT_IMPLEMENTED),
         ("PUT", "/b/k?something-new", ErrorCode.NOT_IMPLEMENTED),
         ("GET", "/b?something-new", ErrorCode.NOT_IMPLEMENTED),
+        ("GET", "/b?usage", ErrorCode.NOT_IMPLEMENTED),
+        ("GET", "/b?somethingNew", ErrorCode.NOT_IMPLEMENTED),
+        ("GET", "/b/k?uploadId=x&part", ErrorCode.NOT_IMPLEMENTED),
+        ("DELETE", "/b?nocache", ErrorCode.NOT_IMPLEMENTED),
         ("GET", "/?something-new", ErrorCode.NOT_IMPLEMENTED),
         ("GET", "/b?versions&something-new", ErrorCode.NOT_IMPLEMENTED),
         ("GET", "/b/k?uploadId=x&something-new", ErrorCode.NOT_IMPLEMENTED),
@@ -156,6 +168,7 @@ def test_unsupported_requests_are_rejected(method: str, path: str, code: ErrorCo
 
 def test_an_sdk_never_gets_an_object_in_place_of_a_new_subresource() -> None:
     assert code_of("GET", "/b/k?something-new", SDK) is ErrorCode.NOT_IMPLEMENTED
+    assert code_of("GET", "/b?novelty", SDK) is ErrorCode.NOT_IMPLEMENTED
 
 
 def test_duplicate_routes_are_rejected() -> None:
