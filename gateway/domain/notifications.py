@@ -5,6 +5,7 @@ for the same key. Source: S3 User Guide, "Amazon S3 Event Notifications".
 """
 
 import re
+from enum import StrEnum
 from itertools import combinations
 from typing import Final, NamedTuple
 
@@ -62,6 +63,13 @@ _ARN: Final = re.compile(
 )
 
 
+class EventFormat(StrEnum):
+    """The layout of the records that a notification rule sends."""
+
+    AWS = "aws"
+    MINIO = "minio"
+
+
 class NotificationRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
     """One notification rule. `kind` is the destination's type: Queue, Topic or CloudFunction.
 
@@ -74,6 +82,8 @@ class NotificationRule(msgspec.Struct, array_like=True, frozen=True, kw_only=Tru
     events: tuple[str, ...]
     prefix: str | None = None
     suffix: str | None = None
+    format: str = ""
+    """An EventFormat, or "" if an earlier release stored the rule. The ARN then decides."""
 
 
 NotificationRules = tuple[NotificationRule, ...]
@@ -120,8 +130,35 @@ def rule_destination_name(rule: NotificationRule) -> str | None:
 
 
 def is_minio_arn(arn: str) -> bool:
-    """Return whether a destination is named as in MinIO, so that it expects MinIO's events."""
+    """Return whether a destination is named as in MinIO."""
     return arn.startswith("arn:minio:")
+
+
+def rule_format(rule: NotificationRule) -> EventFormat:
+    is_minio = rule.format == EventFormat.MINIO if rule.format else is_minio_arn(rule.arn)
+    return EventFormat.MINIO if is_minio else EventFormat.AWS
+
+
+def has_uncertain_format(rule: NotificationRule) -> bool:
+    """Return whether a rule sends MinIO's format, but may date from when it sent AWS's."""
+    return not rule.format and is_minio_arn(rule.arn)
+
+
+def with_recorded_format(rule: NotificationRule, previous: NotificationRules) -> NotificationRule:
+    """Return a rule with the format of the rule that it continues, or else with that of its ARN.
+
+    Clients put the whole configuration to change one rule, and scripts put it repeatedly without
+    IDs. Neither may change what a consumer receives.
+    """
+    candidates = [old for old in previous if old.arn == rule.arn]
+    selection = ({*rule.events}, rule.prefix or "", rule.suffix or "")
+    continued = [old for old in candidates if old.id == rule.id] or [
+        old
+        for old in candidates
+        if ({*old.events}, old.prefix or "", old.suffix or "") == selection
+    ]
+    chosen = continued[0].format if continued else rule_format(rule).value
+    return msgspec.structs.replace(rule, format=chosen)
 
 
 def allowed_events_for_arn(arn: str) -> frozenset[str]:

@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from ops.admin.status import DriveStatus, StatusResponse
+from ops.admin.targets import RuleFormat
 from ops.config.keep_times import DEFAULT_HISTORY_SUGGESTION
 from ops.health.inputs import ObservedDatabase
 from ops.health.problems import KINDS, Code
@@ -95,6 +96,8 @@ class DoctorInputs(msgspec.Struct, frozen=True, kw_only=True):
     misspelled_policies: tuple[str, ...] = ()
     """A description of each stored policy that restricts an action which does not exist."""
     is_default_keep_undecided: bool = False
+    uncertain_rules: tuple[RuleFormat, ...] = ()
+    """The notification rules that may have sent another format before an upgrade."""
 
 
 def applicable_checks(inputs: DoctorInputs) -> tuple[str, ...]:
@@ -130,7 +133,18 @@ def run_checks(inputs: DoctorInputs) -> list[Finding]:
 
 def list_suggestions(inputs: DoctorInputs) -> tuple[Finding, ...]:
     offer = Finding("settings", DEFAULT_HISTORY_SUGGESTION, "default-history.md")
-    return (offer,) if inputs.is_default_keep_undecided else ()
+    formats = tuple(map(_suggest_event_format, inputs.uncertain_rules))
+    return (offer, *formats) if inputs.is_default_keep_undecided else formats
+
+
+def _suggest_event_format(found: RuleFormat) -> Finding:
+    names = ("--", found.bucket, found.rule) if found.rule[0] == "-" else (found.bucket, found.rule)
+    sentence = (
+        f"notification rule {found.rule} of bucket {found.bucket} sends MinIO's format, but it sent"
+        " AWS's if it existed before 0.3.0. Choose what its consumer expects, aws or minio:"
+        f" `ostraka admin destination set-format {shlex.join(names)} FORMAT`"
+    )
+    return Finding("settings", sentence, "notifications.md")
 
 
 def health_findings(health: Health) -> list[Finding]:

@@ -15,6 +15,7 @@ from gateway.metadata.store import Metadata
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.doctor import DoctorInputs, FilesystemInfo
 from ops.admin.status import status_response
+from ops.admin.targets import find_uncertain_rules
 from ops.config.process_settings import ProcessSettings
 from ops.runtime.mounts import read_mounts
 from placement.errors import MetastoreUnavailable, PeerUnavailable
@@ -59,6 +60,7 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
         regions=await backend.deployment.regions() if responds else {},
         is_default_keep_undecided=metadata.quotas.settings.default_keep_seconds is None,
         misspelled_policies=tuple(await _find_misspelled_policies(metadata)) if responds else (),
+        uncertain_rules=tuple(await find_uncertain_rules(metadata)) if responds else (),
         disks=tuple(_measure_filesystems(settings)),
         descriptors_max=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
         is_open_without_tls=bool(

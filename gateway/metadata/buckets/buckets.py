@@ -10,7 +10,7 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.cors import unpack_cors
 from gateway.metadata.buckets.default_history import build_soft_delete_txn, history_of_new_bucket
 from gateway.metadata.buckets.lifecycle import unpack_lifecycle
-from gateway.metadata.buckets.notifications import unpack_notifications
+from gateway.metadata.buckets.notifications import unpack_notifications, with_original_event_format
 from gateway.metadata.buckets.replication import unpack_replication
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import (
@@ -71,6 +71,8 @@ _UPLOADS_PER_STEP = 50
 
 def decode_bucket_entry(name: str, found: KeyValue) -> BucketEntry:
     record = decode(BucketRecord, found.value)
+    if record.notifications:
+        record = with_original_event_format(record, found.value[1:], name)
     policy = None
     if record.policy:
         policy = load_bucket_policy(record.policy, name, record.policy_principals)

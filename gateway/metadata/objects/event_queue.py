@@ -8,10 +8,11 @@ import msgspec
 
 from gateway.domain.notifications import (
     EventCause,
+    EventFormat,
     NotificationRule,
     find_notification_rule,
-    is_minio_arn,
     rule_destination_name,
+    rule_format,
 )
 from gateway.domain.versions import format_version_id
 from gateway.metadata import keys
@@ -94,6 +95,7 @@ def queue_event(
     rule = find_notification_rule(entry.notifications, cause.event, key)
     if rule is None:
         return ()
+    is_minio = rule_format(rule) is EventFormat.MINIO
     event = msgspec.structs.replace(
         _bucket_event(entry, rule, cause, now_ms),
         key=key,
@@ -103,7 +105,7 @@ def queue_event(
         request_id=cause.request_id or record.commit_id.hex().upper(),
         storage_class=record.storage_class if cause.event == TRANSITION_EVENT else "",
         replication=replication,
-        minio=_minio_details(record, cause.event) if is_minio_arn(rule.arn) else None,
+        minio=_minio_details(record, cause.event) if is_minio else None,
     )
     # A delete uses the commit id of the write that created the version. With clock skew both events
     # can fall in the same millisecond, so their keys need to differ.
@@ -125,7 +127,7 @@ def queue_test_event(
 
     MinIO has no test events, and programs written for it fail on a message without records.
     """
-    if is_minio_arn(rule.arn):
+    if rule_format(rule) is EventFormat.MINIO:
         return ()
     return _put_event(rule, _bucket_event(entry, rule, cause, now_ms), unique)
 

@@ -3,10 +3,12 @@
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from gateway.domain import requesters
 from gateway.metadata import keys
+from gateway.metadata.buckets.notifications import with_original_event_format
 from gateway.metadata.history_format import history_keys
 from gateway.metadata.history_format.history_records import PastSettings
 from gateway.metadata.history_format.instants import Instant
@@ -74,6 +76,10 @@ def without_name_bound_settings(record: BucketRecord) -> BucketRecord:
 
 def _decode_past_settings(value: bytes, current: BucketRecord) -> PastSettings:
     past = decode(PastSettings, value)
+    if past.bucket.notifications:
+        stored_bucket, *_ = msgspec.msgpack.decode(value[1:], type=list[msgspec.Raw])
+        bucket = with_original_event_format(past.bucket, stored_bucket, current.bucket_id.hex())
+        past = replace(past, bucket=bucket)
     then, now = past.bucket.history, current.history
     if then is not None and now is not None and then.generation < now.renamed_generation:
         return replace(past, bucket=without_name_bound_settings(past.bucket))

@@ -14,12 +14,13 @@ from gateway.domain.notifications import (
     allowed_events_for_arn,
     has_overlapping_rules,
     rule_destination_name,
+    with_recorded_format,
 )
-from gateway.metadata.buckets.notifications import pack_notifications
+from gateway.metadata.buckets.notifications import pack_notifications, unpack_notifications
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.objects.event_queue import TEST_EVENT, queue_test_event
 from gateway.metadata.records import BucketRecord
-from gateway.operation import Operation, build_event_cause
+from gateway.operation import Operation, build_event_cause, get_bucket_name
 from gateway.operations.bucket_settings import (
     BucketSetting,
     find_bucket,
@@ -79,11 +80,13 @@ async def _put_notifications(context: Context, request: S3Request) -> None:
             "the prefixes are overlapping for the same event type."
         )
     await _check_destinations(context, rules)
-    packed = pack_notifications(rules) if rules else b""
-    if len(packed) > PACKED_SIZE_BYTES_MAX:
-        raise invalid_request("The notification configuration is too large.")
 
     def change(record: BucketRecord) -> BucketRecord:
+        previous = unpack_notifications(record.notifications, get_bucket_name(request))
+        stored = tuple(with_recorded_format(rule, previous) for rule in rules)
+        packed = pack_notifications(stored) if stored else b""
+        if len(packed) > PACKED_SIZE_BYTES_MAX:
+            raise invalid_request("The notification configuration is too large.")
         return msgspec.structs.replace(record, notifications=packed)
 
     entry = await update_bucket_record(context, request, change)

@@ -8,7 +8,16 @@ from gateway.domain.identity.access_keys import ACCESS_KEY_PATTERN
 from gateway.http.audit_log import format_action_identities
 
 _CREDENTIAL_PATTERN: Final = re.compile(f"Credential=({ACCESS_KEY_PATTERN.pattern})/")
-_AUDITED_FIELDS: Final = ("account", "action", "name", "key_id", "bucket", "recovery_speed")
+_AUDITED_FIELDS: Final = (
+    "account",
+    "action",
+    "name",
+    "key_id",
+    "bucket",
+    "recovery_speed",
+    "rule",
+    "format",
+)
 _BUCKET_HISTORY_FIELDS: Final = (
     "keep_seconds",
     "time_us",

@@ -3,10 +3,18 @@
 from pydantic import BaseModel, Field
 
 from gateway.domain.broker_addresses import broker_system_for_url
+from gateway.domain.notifications import EventFormat
 from gateway.metadata.settings.remotes import REGION_DEFAULT
 from ops.admin.api.rejections import translate_errors
 from ops.admin.api.routing import Backend, signed_router
-from ops.admin.targets import DestinationView, RemoteView, destination_view, remote_view
+from ops.admin.targets import (
+    DestinationView,
+    RemoteView,
+    RuleFormat,
+    destination_view,
+    remote_view,
+    set_rule_format,
+)
 from ops.keeper.notifications.brokers.clients import require_client_library
 
 router = signed_router("targets")
@@ -19,6 +27,13 @@ class CreateDestinationRequest(BaseModel, extra="forbid"):
     url: str = Field(min_length=1, max_length=2048)
     authorization: str = ""  # validated later, because a rejection here would echo the secret
     replace: bool = False
+
+
+class SetEventFormatRequest(BaseModel, extra="forbid"):
+    """The request body that sets the format of a notification rule's events."""
+
+    rule: str = Field(min_length=1, max_length=255)
+    format: EventFormat
 
 
 class CreateRemoteRequest(BaseModel, extra="forbid"):
@@ -58,6 +73,13 @@ async def delete_destination(backend: Backend, name: str) -> None:
     """Delete a destination and its queued events."""
     with translate_errors(name=name):
         await backend.clients.metadata.destinations.delete(name)
+
+
+@router.put("/buckets/{name}/event-format")
+async def set_event_format(backend: Backend, name: str, new: SetEventFormatRequest) -> RuleFormat:
+    """Set the format of the events that one of a bucket's notification rules sends."""
+    with translate_errors(bucket=name):
+        return await set_rule_format(backend.clients.metadata, name, new.rule, new.format)
 
 
 @router.get("/remotes")

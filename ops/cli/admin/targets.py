@@ -5,9 +5,10 @@ from typing import Annotated, Final
 
 import typer
 
+from gateway.domain.notifications import EventFormat
 from gateway.metadata.settings.remotes import REGION_DEFAULT
-from ops.admin.targets import DestinationView, RemoteView
-from ops.cli.admin.options import AdminOptions, command
+from ops.admin.targets import DestinationView, RemoteView, RuleFormat
+from ops.cli.admin.options import AdminOptions, Bucket, command, named_resource_path
 from ops.cli.admin.output import print_items
 from placement.runtime.user_files import read_secret_file
 
@@ -67,6 +68,22 @@ def delete_destination(
 ) -> None:
     """Delete a destination with its waiting events. Rules that still name it send nothing."""
     options.delete(_DESTINATION_PATH, name)
+
+
+@command(destination_app, "set-format")
+def set_event_format(
+    options: AdminOptions,
+    bucket: Bucket,
+    rule: Annotated[str, typer.Argument(metavar="RULE", help="ID of the notification rule.")],
+    event_format: Annotated[
+        EventFormat, typer.Argument(metavar="FORMAT", help="Format of the events: aws or minio.")
+    ],
+) -> None:
+    """Set the format of the events that a bucket's notification rule sends."""
+    path = f"{named_resource_path('/api/v1/buckets', bucket)}/event-format"
+    changed = options.request(RuleFormat, "PUT", path, {"rule": rule, "format": event_format})
+    columns = {name: name for name in ("bucket", "rule", "format")}
+    print_items([changed], columns, as_json=options.as_json, single=True)
 
 
 _REMOTE_PATH = "/api/v1/remotes"

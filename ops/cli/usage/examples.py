@@ -242,6 +242,7 @@ EXAMPLES: Final = {
         ostraka admin destination create uploads kafka://kafka:9092/uploads""",
     "admin destination list": "ostraka admin destination list",
     "admin destination delete": "ostraka admin destination delete thumbnails",
+    "admin destination set-format": "ostraka admin destination set-format pictures thumbnails aws",
     "admin ldap set": """
         # OpenLDAP over TLS, with a second server
         ostraka admin ldap set server_addr=ldap1.example.com,ldap2.example.com lookup_bind_dn=cn=ostraka,dc=example,dc=com user_dn_search_base_dn=ou=people,dc=example,dc=com 'user_dn_search_filter=(uid=%s)' --password-file ldap.password
