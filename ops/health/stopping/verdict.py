@@ -89,7 +89,8 @@ def why_rollout_must_wait(evidence: StopEvidence, node: str) -> str:
     expected = complete_map(evidence.map).drives
     if not any(one.drive_id in own and one.state is not DriveState.OUT for one in expected):
         return ""
-    return judge_next_stop(evidence).reason_to_wait
+    # etcd's pods pace themselves. Waiting for a member that a drain has evicted would block the drain.
+    return _judge_drives(evidence, _requirements_without_any_machine(evidence)).reason_to_wait
 
 
 def why_node_must_not_stop(evidence: StopEvidence, node: str) -> str:

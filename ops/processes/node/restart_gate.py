@@ -14,7 +14,7 @@ from functools import partial
 import msgspec
 
 from ops.admin.maintenance.stopping import POLL_SECONDS, DebouncedSafetyCheck
-from ops.admin.observations import have_writes_skipped_drives, summarize_etcd
+from ops.admin.observations import have_writes_skipped_drives
 from ops.build import COMMAND_ROLE
 from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings
@@ -30,11 +30,9 @@ from ops.store.cluster_settings import node_endpoint, node_tls_context
 from ops.store.map_store import MapStore
 from placement.cluster_map import DriveState, MapDrive
 from placement.errors import MetastoreUnavailable, PeerUnavailable
-from placement.membership.machines import read_member_machines
 from placement.membership.records import NodeRecord
 from placement.membership.registrar import NodeRegistrar
 from placement.membership.view import MembershipView
-from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.interface import Metastore
 from placement.rpc.client import RpcClient
 from placement.runtime.clock import Clock
@@ -143,7 +141,7 @@ class RestartGate:
         reports = [_registered_report(drive, members) for drive in cluster_map.drives]
         has_skipped_drives = await have_writes_skipped_drives(self._metastore, cluster_map, reports)
         return HealthInputs(
-            metadata=await self._observe_etcd(),
+            metadata=ObservedEtcdState(),  # stopping a node stops no member
             map=cluster_map,
             reports=reports,
             keeper=keeper_findings_of(await read_job_statuses(self._membership)),
@@ -151,12 +149,6 @@ class RestartGate:
             node_runs=NodeProcessIds.from_records(members.nodes, members.drives),
             registered_drives=list(members.drives.values()),
         )
-
-    async def _observe_etcd(self) -> ObservedEtcdState:
-        assert isinstance(self._membership, EtcdMetastore)
-        machines = await read_member_machines(self._membership)
-        statuses = await self._membership.maintenance.statuses()
-        return summarize_etcd(statuses, responds=True, machines=machines)
 
     async def _survey_traffic(
         self, inputs: HealthInputs, members: MembershipView

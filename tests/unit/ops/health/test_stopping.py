@@ -201,7 +201,8 @@ def test_a_machine_with_an_etcd_member_waits_for_the_other_members():
     assert "quorum" in may_stop(inputs, "m1").reason_to_wait
     assert may_stop(inputs, "m3").is_safe
     assert may_stop(inputs, "m4").is_safe
-    assert verdicts(inputs) == (may_stop(inputs, "m1").reason_to_wait, "")
+    # A drain may evict a member first, and must then still be able to evict the storage pod.
+    assert verdicts(inputs) == ("", "")
     joining = with_etcd(settled(SIX), count=1, intended_voters=3)
     assert "vote" in may_stop(joining, "m1").reason_to_wait
 
