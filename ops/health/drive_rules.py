@@ -153,10 +153,13 @@ def _drive_removal_problems(
         yield problem(Code.DRIVES_DRAINING, drives=unfinished, shards=shards)
         widest, left = cluster.widest_stored_scheme, _count_remaining_drives(cluster, ())
         if shards and left < widest.width:
+            ids = [drive.summary.id for drive in unfinished]
+            # `serve` takes one drive at a time.
+            named = ids[:1] if isinstance(inputs.metadata, LocalMetadata) else ids
             yield problem(
                 Code.DRAIN_BLOCKED,
                 drives=unfinished,
-                command=admin_command(inputs, "drive", "add", _short_ids(unfinished)[0]),
+                command=admin_command(inputs, "drive", "add", *named),
                 left=left,
                 needed=widest.width,
                 scheme=str(widest),

@@ -10,6 +10,7 @@ from tests.functional.store_contents import contents, differences, fill, fill_ex
 from tests.functional.upgrades.test_cluster_upgrade import SETTLE_SECONDS, OldCluster, load_through
 from tests.support.cluster_clients import BUCKET, check_all, client_of, put_all_sizes
 from tests.support.compiled_sources import PACKAGES
+from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import ClusterFailed, LocalCluster
 from tests.support.releases import ROLLBACK_RELEASE, extract_release
 from tests.support.store_process import StoreProcess, served
@@ -31,8 +32,15 @@ def test_serve_goes_back_until_the_upgrade_is_finished(tmp_path: Path) -> None:
     try:
         fill(old.start())
         assert old.stop() == 0
-        with served(directory, ("--scheme", "3+2")) as new:
+        old.options += ("--scheme", "3+2")
+        old.start().admin("drive", "drain", str(directory / "drive6"))  # it can never finish
+        assert old.stop() == 0
+        with served(directory) as new:
             assert new.admin("status")["format"]["number"] == 2
+            oracle = HealthOracle.of_store(new)
+            oracle.check(lambda health: health.has("drain_blocked"), seconds=SETTLE_SECONDS)
+            oracle.follow_advice("drain_blocked")
+            oracle.check(lambda health: health.state == "ok", seconds=SETTLE_SECONDS)
             fill_extended(new)
             status = new.admin("status")
             unfinished = {"number": 6, "oldest_release": "0.3.0", "is_upgrade_finished": False}
