@@ -54,7 +54,8 @@ _OPERATIONS_BY_INPUTS: Final[dict[tuple[str, ...], tuple[str, ...]]] = {
     (_CUSTOMER_KEY,): ("GetObject", "HeadObject", "GetObjectAttributes", "ListParts"),
     (_COPY_SOURCE,): ("CopyObject", "UploadPartCopy"),
     (_METADATA_DIRECTIVE,): ("CopyObject",),
-    _LISTING: ("ListObjects", "ListObjectsV2", "ListObjectVersions"),
+    # HeadBucket tells a caller who may list one folder no more than a listing of that folder does.
+    _LISTING: ("ListObjects", "ListObjectsV2", "ListObjectVersions", "HeadBucket"),
     ("prefix", "delimiter"): ("ListMultipartUploads",),
     ("prefix", "max-keys"): ("ListBucketChanges",),
     ("prefix",): ("ListBuckets", "ListenNotification", "ListenBucketNotification"),
