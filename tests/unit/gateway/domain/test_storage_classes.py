@@ -10,6 +10,7 @@ from gateway.domain.storage_classes import (
     choose_storage,
     reason_class_cannot_have_scheme,
 )
+from placement.class_changes import with_counted_schemes
 from placement.cluster_map import STORAGE_CLASSES_MAX, ClusterMap, DriveState, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.map_changes import (
@@ -99,12 +100,8 @@ def test_map_assigns_schemes_to_classes() -> None:
 def test_map_without_classes_keeps_its_encoding() -> None:
     """The encoding is unchanged, so older releases can read it."""
     now = _map(6)
-    assert (
-        with_storage_class_retired(with_storage_class_scheme(now, "A", Scheme(2, 1)), "A").encode()[
-            3:
-        ]
-        == now.encode()[3:]
-    )
+    retired = with_storage_class_retired(with_storage_class_scheme(now, "A", Scheme(2, 1)), "A")
+    assert with_counted_schemes(retired, (), is_complete=True).encode()[3:] == now.encode()[3:]
 
 
 def test_class_needs_enough_drives_even_after_a_drain() -> None:
@@ -113,7 +110,10 @@ def test_class_needs_enough_drives_even_after_a_drain() -> None:
     now = with_storage_class_scheme(_map(7), "A", Scheme(5, 2))
     with pytest.raises(MapChangeError, match="5\\+2"):
         drain(now, [now.drives[0].drive_id])
-    drained = drain(with_storage_class_retired(now, "A"), [now.drives[0].drive_id])
+    retired = with_storage_class_retired(now, "A")
+    with pytest.raises(MapChangeError, match="stored objects"):
+        drain(retired, [now.drives[0].drive_id])
+    drained = drain(with_counted_schemes(retired, (), is_complete=True), [now.drives[0].drive_id])
     assert drained.drives[0].state is DriveState.DRAINING
 
 
