@@ -139,5 +139,7 @@ def test_conditions_see_exactly_the_inputs_that_aws_gives_an_operation() -> None
             shape = model.operation_model(name).input_shape
             members = shape.members.items() if shape else ()
             taken = {member.serialization.get("name", field) for field, member in members}
+            if name == "HeadBucket":  # it may be authorized like a listing
+                taken |= {"prefix", "delimiter", "max-keys"}
             for each in inputs:
                 assert is_input_of(name, each) == (each in taken), (name, each)
