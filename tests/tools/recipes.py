@@ -85,6 +85,14 @@ def _fetch_kafka(folder: Path) -> None:
     run("mvn", "--batch-mode", "--quiet", goal, "-DoutputDirectory=libs", cwd=folder)
 
 
+def _build_grafana_library(folder: Path) -> None:
+    """Install Node.js and Grafana's library. Debian 12's Node.js is too old for the library."""
+    _NODE.build(folder)
+    shutil.copytree(HERE / "grafana", folder, dirs_exist_ok=True)
+    node, npm = folder / "bin/node", folder / "bin/npm"
+    run(node, npm, "ci", "--no-audit", "--no-fund", "--no-update-notifier", cwd=folder)
+
+
 ETCD = Tool("etcd", (HERE / "etcd/go.mod").read_text(), _build_etcd, ("etcd", "etcdctl"))
 PROMETHEUS = Tool(
     "prometheus",
@@ -98,7 +106,14 @@ MINIO = _from_conda(
     ("minio-server=2025.01.20.14.49.07", "minio-client=2025.08.13.08.35.41", "rclone=1.73.3"),
     ("minio", "mc", "rclone"),
 )
-CI_TOOLS: tuple[Tool, ...] = (PROMETHEUS, CHART_TOOLS, MINIO)
+_NODE = _from_conda("node", ("nodejs=24.16.0",), ())
+GRAFANA_LIBRARY = Tool(
+    "grafana-data",
+    _NODE.version + (HERE / "grafana/package-lock.json").read_text(),
+    _build_grafana_library,
+)
+"""`@grafana/data`, which computes the texts and colors of panels, and a Node.js to run it."""
+CI_TOOLS: tuple[Tool, ...] = (PROMETHEUS, CHART_TOOLS, MINIO, GRAFANA_LIBRARY)
 """`make test` and `make faults` need these tools, and `ETCD`."""
 
 KAFKA = Tool("kafka", (HERE / "kafka.xml").read_text(), _fetch_kafka)
