@@ -61,6 +61,7 @@ LONGEST_FIRST = (
     # These take longest in `make faults`.
     "functional/postgres/test_postgres_recovery.py",
     "functional/up/test_up_outages.py",
+    "monitoring/test_first_screen.py",
     "functional/upgrades/test_cluster_upgrade.py",
     "functional/recovery/test_lost_etcd.py",
     "functional/upgrades/test_stored_formats.py",

@@ -3,6 +3,8 @@
 import json
 from pathlib import Path
 
+from grafana_foundation_sdk.cog.encoder import JSONEncoder
+
 from ops.dashboards.buckets import BUCKETS
 from ops.dashboards.drives import DRIVES
 from ops.dashboards.etcd import ETCD
@@ -10,12 +12,13 @@ from ops.dashboards.health import HEALTH
 from ops.dashboards.node import NODE
 from ops.dashboards.postgres import POSTGRES
 from ops.dashboards.processes import PROCESSES
+from ops.dashboards.runbooks import RUNBOOKS
 from ops.dashboards.traffic import TRAFFIC
 
 OPS_DIRECTORY = Path(__file__).parents[1]
 CHART_FILES = OPS_DIRECTORY.parent / "helm" / "ostraka" / "files"
 ALERTS = OPS_DIRECTORY / "alerts" / "ostraka.yaml"
-DASHBOARDS = (HEALTH, TRAFFIC, BUCKETS, NODE, DRIVES, PROCESSES, ETCD, POSTGRES)
+DASHBOARDS = (HEALTH, TRAFFIC, BUCKETS, NODE, DRIVES, PROCESSES, ETCD, POSTGRES, RUNBOOKS)
 
 
 def render_generated_files() -> dict[Path, str]:
@@ -25,7 +28,7 @@ def render_generated_files() -> dict[Path, str]:
     """
     files = {CHART_FILES / "alerts.yaml": ALERTS.read_text()}
     for dashboard in DASHBOARDS:
-        content = json.dumps(dashboard.document(), indent=1) + "\n"
+        content = json.dumps(dashboard, cls=JSONEncoder, indent=1) + "\n"
         for directory in (OPS_DIRECTORY / "dashboards" / "json", CHART_FILES / "dashboards"):
-            files[directory / f"ostraka-{dashboard.name}.json"] = content
+            files[directory / f"{dashboard.uid}.json"] = content
     return files

@@ -1,6 +1,7 @@
 """The process dashboard: CPU, memory, event loop and file descriptors."""
 
-from ops.dashboards.model import Dashboard, Panel, Row, Variable
+from ops.dashboards.frame import store_dashboard
+from ops.dashboards.panels import graph
 from ops.dashboards.queries import STORE
 
 _SELECTED_INSTANCES = STORE.where('instance=~"$instance"')
@@ -11,50 +12,47 @@ CPU_CORES = _SELECTED_INSTANCES.sum_rate("ostraka_process_cpu_seconds_total", by
 EVENT_LOOP_LAG = _SELECTED_INSTANCES.max("ostraka_event_loop_lag_seconds", by=_PROCESS)
 RESIDENT_MEMORY = _RSS_MEMORY.max("ostraka_process_memory_bytes", by=_PROCESS)
 
-PROCESSES = Dashboard(
+PROCESSES = store_dashboard(
     name="processes",
     title="Processes",
     description="CPU, memory and file descriptor usage of the selected instances.",
-    variables=(Variable("instance", "ostraka_process_open_files", "instance"),),
-    rows=(
-        Row(
-            "Processes",
-            (
-                Panel(
-                    title="CPU",
-                    description="CPU cores used by each process.",
-                    queries=(CPU_CORES,),
-                    width=12,
-                    stacked=True,
-                ),
-                Panel(
-                    title="Event loop lag",
-                    description="Longest timer delay in the last one to two minutes. Clients "
-                    "notice delays of more than a second.",
-                    queries=(EVENT_LOOP_LAG,),
-                    unit="s",
-                    width=12,
-                ),
-                Panel(
-                    title="Resident memory",
-                    description="Resident set size of each process. Shared pages count toward "
-                    "every process that maps them.",
-                    queries=(RESIDENT_MEMORY,),
-                    unit="bytes",
-                ),
-                Panel(
-                    title="Memory per instance",
-                    description="Sum of the proportional set sizes of all processes, which is the "
-                    "memory that the instance actually uses.",
-                    queries=(_PSS_MEMORY.sum("ostraka_process_memory_bytes", by="instance"),),
-                    unit="bytes",
-                ),
-                Panel(
-                    title="Open file descriptors",
-                    description="Open connections and files of each process.",
-                    queries=(_SELECTED_INSTANCES.max("ostraka_process_open_files", by=_PROCESS),),
-                ),
+    variables={"instance": "ostraka_process_open_files"},
+    rows={
+        "Processes": (
+            graph(
+                title="CPU",
+                description="CPU cores used by each process.",
+                queries=(CPU_CORES,),
+                width=12,
+                stacked=True,
+            ),
+            graph(
+                title="Event loop lag",
+                description="Longest timer delay in the last one to two minutes. Clients "
+                "notice delays of more than a second.",
+                queries=(EVENT_LOOP_LAG,),
+                unit="s",
+                width=12,
+            ),
+            graph(
+                title="Resident memory",
+                description="Resident set size of each process. Shared pages count toward "
+                "every process that maps them.",
+                queries=(RESIDENT_MEMORY,),
+                unit="bytes",
+            ),
+            graph(
+                title="Memory per instance",
+                description="Sum of the proportional set sizes of all processes, which is the "
+                "memory that the instance actually uses.",
+                queries=(_PSS_MEMORY.sum("ostraka_process_memory_bytes", by="instance"),),
+                unit="bytes",
+            ),
+            graph(
+                title="Open file descriptors",
+                description="Open connections and files of each process.",
+                queries=(_SELECTED_INSTANCES.max("ostraka_process_open_files", by=_PROCESS),),
             ),
         ),
-    ),
+    },
 )

@@ -4,7 +4,22 @@ Every gateway and keeper reports the same values for the store as a whole, so th
 `max` or `min`. Only metrics that count a process's own work can be summed.
 """
 
-from ops.dashboards.model import Query
+from dataclasses import dataclass
+from typing import Final
+
+MEMORY: Final = "7d"
+"""How long the dashboards remember a store that has stopped reporting."""
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """A PromQL expression and its legend, in which `{{label}}` expands to a label's value."""
+
+    expression: str
+    legend: str = ""
+
+    def __str__(self) -> str:
+        return self.expression
 
 
 class Selector:
@@ -22,8 +37,8 @@ class Selector:
     def series(self, metric: str) -> str:
         return f"{metric}{{{','.join(self._matchers)}}}"
 
-    def rate(self, counter: str) -> str:
-        return f"rate({self.series(counter)}[$__rate_interval])"
+    def rate(self, counter: str, window: str = "$__rate_interval") -> str:
+        return f"rate({self.series(counter)}[{window}])"
 
     def max(self, metric: str, legend: str = "", *, by: str = "job") -> Query:
         return aggregate("max", self.series(metric), legend, by=by)
@@ -57,6 +72,24 @@ STORE = Selector('job=~"$job"')
 def aggregate(operator: str, series: str | Query, legend: str = "", *, by: str = "job") -> Query:
     grouping = f" by ({by}) " if by else ""
     return Query(f"{operator}{grouping}({series})", legend or _default_legend(by))
+
+
+def jobs_with(series: str | Query) -> str:
+    """Return an expression that is 1 for each job that has any of these series."""
+    return f"group by (job) ({series})"
+
+
+def first_of(*alternatives: str | Query) -> Query:
+    """Return a query that takes each series from the first alternative that has it."""
+    return Query(" or ".join(map(str, alternatives)))
+
+
+def labeled(expression: str, label: str, value: str) -> str:
+    return f'label_replace({expression}, "{label}", "{value}", "", "")'
+
+
+REPORTING: Final = jobs_with(STORE.series("ostraka_health_state"))
+"""1 for each store with a gateway or keeper that Prometheus can scrape now."""
 
 
 def _default_legend(by: str) -> str:

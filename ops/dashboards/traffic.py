@@ -2,8 +2,9 @@
 
 from collections.abc import Callable
 
-from ops.dashboards.model import Dashboard, Panel, Query, Row, Variable
-from ops.dashboards.queries import STORE
+from ops.dashboards.frame import store_dashboard
+from ops.dashboards.panels import graph
+from ops.dashboards.queries import STORE, Query
 
 _SELECTED_OPERATIONS = STORE.where('operation=~"$operation"')
 
@@ -30,186 +31,168 @@ def _replication_query(query: Callable[..., Query], name: str, suffix: str = "")
     return query(f"ostraka_replication_{name}", legend, by="bucket, destination")
 
 
-TRAFFIC = Dashboard(
+TRAFFIC = store_dashboard(
     name="traffic",
     title="Traffic",
     description="Requests, errors and latency, by operation.",
-    variables=(Variable("operation", "ostraka_requests_total", "operation"),),
-    rows=(
-        Row(
-            "Requests",
-            (
-                Panel(
-                    title="Requests by operation",
-                    description="Requests per second.",
-                    queries=(_rate_by_operation("ostraka_requests_total"),),
-                    unit="reqps",
-                    width=12,
-                    stacked=True,
-                ),
-                Panel(
-                    title="Responses by code",
-                    description="Responses per second, by HTTP status for successes and by S3 "
-                    "error code for failures.",
-                    queries=(_SELECTED_OPERATIONS.sum_rate("ostraka_requests_total", by="code"),),
-                    unit="reqps",
-                    width=12,
-                    stacked=True,
-                ),
-                Panel(
-                    title="Requests in flight",
-                    description="Requests that each gateway is currently serving.",
-                    queries=(STORE.sum("ostraka_requests_inflight", by="instance"),),
-                ),
-                Panel(
-                    title="Bytes received by operation",
-                    description="Bytes per second in request bodies.",
-                    queries=(_rate_by_operation("ostraka_received_bytes_total"),),
-                    unit="Bps",
-                    stacked=True,
-                ),
-                Panel(
-                    title="Bytes sent by operation",
-                    description="Bytes per second in response bodies.",
-                    queries=(_rate_by_operation("ostraka_sent_bytes_total"),),
-                    unit="Bps",
-                    stacked=True,
-                ),
+    variables={"operation": "ostraka_requests_total"},
+    rows={
+        "Requests": (
+            graph(
+                title="Requests by operation",
+                description="Requests per second.",
+                queries=(_rate_by_operation("ostraka_requests_total"),),
+                unit="reqps",
+                width=12,
+                stacked=True,
+            ),
+            graph(
+                title="Responses by code",
+                description="Responses per second, by HTTP status for successes and by S3 "
+                "error code for failures.",
+                queries=(_SELECTED_OPERATIONS.sum_rate("ostraka_requests_total", by="code"),),
+                unit="reqps",
+                width=12,
+                stacked=True,
+            ),
+            graph(
+                title="Requests in flight",
+                description="Requests that each gateway is currently serving.",
+                queries=(STORE.sum("ostraka_requests_inflight", by="instance"),),
+            ),
+            graph(
+                title="Bytes received by operation",
+                description="Bytes per second in request bodies.",
+                queries=(_rate_by_operation("ostraka_received_bytes_total"),),
+                unit="Bps",
+                stacked=True,
+            ),
+            graph(
+                title="Bytes sent by operation",
+                description="Bytes per second in response bodies.",
+                queries=(_rate_by_operation("ostraka_sent_bytes_total"),),
+                unit="Bps",
+                stacked=True,
             ),
         ),
-        Row(
-            "Latency",
-            (
-                Panel(
-                    title="Time to first byte",
-                    description="p50, p90 and p99 across all selected operations.",
-                    queries=_percentiles("ostraka_first_byte_seconds"),
-                    unit="s",
-                ),
-                Panel(
-                    title="Request duration",
-                    description="Includes the transfer of the body, so large objects take longer.",
-                    queries=_percentiles("ostraka_request_seconds"),
-                    unit="s",
-                ),
-                Panel(
-                    title="p99 time to first byte by operation",
-                    description="1% of requests wait longer than this.",
-                    queries=(
-                        _SELECTED_OPERATIONS.quantile(
-                            0.99, "ostraka_first_byte_seconds", by="operation"
-                        ),
-                    ),
-                    unit="s",
-                ),
+        "Latency": (
+            graph(
+                title="Time to first byte",
+                description="p50, p90 and p99 across all selected operations.",
+                queries=_percentiles("ostraka_first_byte_seconds"),
+                unit="s",
             ),
-        ),
-        Row(
-            "Tenants",
-            (
-                Panel(
-                    title="Requests by tenant",
-                    description="Requests per second of the busiest users, roles and accounts.",
-                    queries=_rate_by_tenant("requests"),
-                    unit="reqps",
-                    width=12,
-                    stacked=True,
-                ),
-                Panel(
-                    title="Bandwidth by tenant",
-                    description="Bytes per second in request and response bodies. A transfer "
-                    "counts when it ends.",
-                    queries=_rate_by_tenant("body_bytes"),
-                    unit="Bps",
-                    width=12,
-                    stacked=True,
-                ),
-                Panel(
-                    title="Rate-limited requests",
-                    description="Requests per second that a rate limit rejected with SlowDown.",
-                    queries=_rate_by_tenant("rejected_requests"),
-                    unit="reqps",
-                ),
-                Panel(
-                    title="Transfers waiting for bandwidth",
-                    description="Average number of bodies that wait for a bandwidth limit.",
-                    queries=_rate_by_tenant("paced_seconds"),
-                ),
-                Panel(
-                    title="Requests queued for fairness",
-                    description="Average number of a flooding tenant's requests that wait, so "
-                    "that other tenants are served promptly.",
-                    queries=_rate_by_tenant("queued_seconds"),
-                ),
+            graph(
+                title="Request duration",
+                description="Includes the transfer of the body, so large objects take longer.",
+                queries=_percentiles("ostraka_request_seconds"),
+                unit="s",
             ),
-        ),
-        Row(
-            "Event notifications",
-            (
-                Panel(
-                    title="Events by destination",
-                    description="Per second: delivered events, dropped events, and delivery "
-                    "attempts in which the destination did not accept every event.",
-                    queries=(
-                        _event_rate("delivered"),
-                        _event_rate("dropped", " dropped"),
-                        _event_rate("failed", " failed"),
-                    ),
-                    width=12,
-                ),
-                Panel(
-                    title="Queued events",
-                    description="Events waiting for delivery. An event is dropped after one day.",
-                    queries=(STORE.max("ostraka_events_waiting", by="destination"),),
-                    width=12,
-                ),
-            ),
-        ),
-        Row(
-            "Replication",
-            (
-                Panel(
-                    title="Replicated versions by destination",
-                    description="Per second: versions that the destination accepted, and failed "
-                    "attempts.",
-                    queries=(
-                        _replication_query(STORE.max_rate, "sent_total"),
-                        _replication_query(STORE.max_rate, "failed_total", " failed"),
+            graph(
+                title="p99 time to first byte by operation",
+                description="1% of requests wait longer than this.",
+                queries=(
+                    _SELECTED_OPERATIONS.quantile(
+                        0.99, "ostraka_first_byte_seconds", by="operation"
                     ),
                 ),
-                Panel(
-                    title="Replication throughput by destination",
-                    description="Object bytes per second that the destination accepted.",
-                    queries=(_replication_query(STORE.max_rate, "sent_bytes_total"),),
-                    unit="Bps",
+                unit="s",
+            ),
+        ),
+        "Tenants": (
+            graph(
+                title="Requests by tenant",
+                description="Requests per second of the busiest users, roles and accounts.",
+                queries=_rate_by_tenant("requests"),
+                unit="reqps",
+                width=12,
+                stacked=True,
+            ),
+            graph(
+                title="Bandwidth by tenant",
+                description="Bytes per second in request and response bodies. A transfer "
+                "counts when it ends.",
+                queries=_rate_by_tenant("body_bytes"),
+                unit="Bps",
+                width=12,
+                stacked=True,
+            ),
+            graph(
+                title="Rate-limited requests",
+                description="Requests per second that a rate limit rejected with SlowDown.",
+                queries=_rate_by_tenant("rejected_requests"),
+                unit="reqps",
+            ),
+            graph(
+                title="Transfers waiting for bandwidth",
+                description="Average number of bodies that wait for a bandwidth limit.",
+                queries=_rate_by_tenant("paced_seconds"),
+            ),
+            graph(
+                title="Requests queued for fairness",
+                description="Average number of a flooding tenant's requests that wait, so "
+                "that other tenants are served promptly.",
+                queries=_rate_by_tenant("queued_seconds"),
+            ),
+        ),
+        "Event notifications": (
+            graph(
+                title="Events by destination",
+                description="Per second: delivered events, dropped events, and delivery "
+                "attempts in which the destination did not accept every event.",
+                queries=(
+                    _event_rate("delivered"),
+                    _event_rate("dropped", " dropped"),
+                    _event_rate("failed", " failed"),
                 ),
-                Panel(
-                    title="Replication backlog",
-                    description="Versions waiting to be replicated, and versions that the "
-                    "destination rejected.",
-                    queries=(
-                        _replication_query(STORE.max, "waiting"),
-                        _replication_query(STORE.max, "refused", " rejected"),
-                    ),
+                width=12,
+            ),
+            graph(
+                title="Queued events",
+                description="Events waiting for delivery. An event is dropped after one day.",
+                queries=(STORE.max("ostraka_events_waiting", by="destination"),),
+                width=12,
+            ),
+        ),
+        "Replication": (
+            graph(
+                title="Replicated versions by destination",
+                description="Per second: versions that the destination accepted, and failed "
+                "attempts.",
+                queries=(
+                    _replication_query(STORE.max_rate, "sent_total"),
+                    _replication_query(STORE.max_rate, "failed_total", " failed"),
+                ),
+            ),
+            graph(
+                title="Replication throughput by destination",
+                description="Object bytes per second that the destination accepted.",
+                queries=(_replication_query(STORE.max_rate, "sent_bytes_total"),),
+                unit="Bps",
+            ),
+            graph(
+                title="Replication backlog",
+                description="Versions waiting to be replicated, and versions that the "
+                "destination rejected.",
+                queries=(
+                    _replication_query(STORE.max, "waiting"),
+                    _replication_query(STORE.max, "refused", " rejected"),
                 ),
             ),
         ),
-        Row(
-            "Errors",
-            (
-                Panel(
-                    title="Internal errors",
-                    description="Requests per second that failed because of a bug.",
-                    queries=(STORE.sum_rate("ostraka_internal_errors_total", by="instance"),),
-                    width=12,
-                ),
-                Panel(
-                    title="Dropped access log lines",
-                    description="Access log lines per second that could not be written.",
-                    queries=(STORE.sum_rate("ostraka_access_log_lost_lines_total", by="instance"),),
-                    width=12,
-                ),
+        "Errors": (
+            graph(
+                title="Internal errors",
+                description="Requests per second that failed because of a bug.",
+                queries=(STORE.sum_rate("ostraka_internal_errors_total", by="instance"),),
+                width=12,
+            ),
+            graph(
+                title="Dropped access log lines",
+                description="Access log lines per second that could not be written.",
+                queries=(STORE.sum_rate("ostraka_access_log_lost_lines_total", by="instance"),),
+                width=12,
             ),
         ),
-    ),
+    },
 )

@@ -37,6 +37,7 @@ from ops.monitoring.history_metrics import history_metric_families
 from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES, estimate_remaining_objects
 from ops.monitoring.postgres_metrics import postgres_metric_families
 from ops.monitoring.recovery_metrics import recovery_metric_families
+from ops.monitoring.space_metrics import UsableSpace, space_metric_families
 from ops.runtime.metrics import MetricRows
 from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessResourceUsage
 from placement.recovery_speed import DEFAULT_RECOVERY_SPEED, RecoverySpeed
@@ -87,6 +88,7 @@ class StoreCounts:
     tenants: Mapping[str, Usage] = field(default_factory=dict)
     """The running totals of this gateway's busiest tenants, by name."""
     health: Health | None = None
+    space: UsableSpace = field(default_factory=UsableSpace)
     canary: CanaryResult = field(default_factory=CanaryResult)
     recovery_speed: RecoverySpeed = DEFAULT_RECOVERY_SPEED
     map_epoch: int = 0
@@ -127,6 +129,7 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
     yield from _request_metrics(counts.requests)
     yield from _tenant_metrics(counts.tenants)
     yield from _drive_metrics(counts.drives)
+    yield from space_metric_families(counts.space)
     if counts.node:
         yield _drives_by_state_gauge(counts.node, counts.drives)
     yield from _shard_metrics(counts.drive_counts)

@@ -24,6 +24,7 @@ from ops.keeper.job_status import (
     SnapshotStatus,
 )
 from ops.monitoring.metrics import BucketGauges, DriveCounts, StoreCounts, render_store_metrics
+from ops.monitoring.space_metrics import UsableSpace
 from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessResourceUsage
 from placement.ids import DriveId
 from placement.recovery_speed import RecoverySpeed
@@ -148,6 +149,7 @@ def _sample_counts() -> StoreCounts:
         buckets=(BucketGauges("b", 1, 1, 1, 1),),
         tenants={"root": Usage()},
         metadata=MetadataStats(2, 1, 3, full=False),
+        space=UsableSpace(1, 2, 3.0),
         node="local",
         canary=CanaryResult(write=StepResult(1.0, 0.01)),
         health=Health(

@@ -2,6 +2,7 @@
 
 import ast
 import io
+import json
 import re
 import sys
 import tokenize
@@ -260,6 +261,13 @@ def test_pinned_requirements_have_hashes_and_name_no_host(name: str) -> None:
     assert all(re.match(r"[\w.-]+==\S", entry) and "--hash=sha256:" in entry for entry in entries)
 
 
+def test_the_npm_lock_file_has_hashes_and_names_no_registry() -> None:
+    packages = json.loads((ROOT / "tests/tools/grafana/package-lock.json").read_text())["packages"]
+    assert "node_modules/@grafana/data" in packages
+    for name, package in packages.items():
+        assert not name or ("integrity" in package and "resolved" not in package), name
+
+
 def test_the_pinned_versions_are_within_the_allowed_ranges() -> None:
     declared = project()["project"]
     assert isinstance(declared, dict)
@@ -333,6 +341,10 @@ def test_every_library_that_is_imported_is_a_dependency() -> None:
     missing = imported_distributions([p for p in FILES if p not in PLUGIN_FILES], PACKAGES)
     for name in dependencies | BROUGHT_BY_FASTAPI:
         missing.pop(name, None)
+    # The generator of the dashboards is not installed, and runs only in a checkout.
+    assert {Path(file).parent for file in missing.pop("grafana-foundation-sdk")} == {
+        Path("ops/dashboards")
+    }
     assert missing == {}
 
 

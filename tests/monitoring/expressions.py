@@ -7,8 +7,8 @@ from typing import Any
 
 import yaml  # type: ignore[import-untyped]
 
-from ops.dashboards.model import Dashboard, Panel
-from ops.dashboards.pages import ALERTS, DASHBOARDS
+from ops.dashboards.pages import ALERTS
+from tests.monitoring.screen import dashboard_names, load_dashboard, panels_of
 
 RATE_SECONDS = 10
 
@@ -33,19 +33,19 @@ def rules() -> list[Rule]:
     ]  # fmt: skip
 
 
-def panels_of(dashboard: Dashboard) -> list[Panel]:
-    """Return the panels of all rows in display order."""
-    return [panel for row in dashboard.rows for panel in row.panels]
-
-
 def panel_expressions() -> list[tuple[str, str, str]]:
-    """Dashboard, panel and expression as Grafana would send it with everything chosen."""
-    return [
-        (dashboard.name, panel.title, ready(query.expression))
-        for dashboard in DASHBOARDS
-        for panel in panels_of(dashboard)
-        for query in panel.queries
-    ]
+    """Dashboard, panel and expression as Grafana would send it with everything chosen.
+
+    The instant queries of a panel share out its series by color, so they count as one expression.
+    """
+    found = []
+    for name in dashboard_names():
+        for panel in panels_of(load_dashboard(name)):
+            expressions = [target["expr"] for target in panel["targets"]]
+            if any(target["instant"] for target in panel["targets"]):
+                expressions = [" or ".join(expressions)]
+            found += [(name, panel["title"], ready(each)) for each in expressions]
+    return found
 
 
 def ready(expression: str) -> str:

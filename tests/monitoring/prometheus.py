@@ -29,7 +29,7 @@ class Prometheus:
 
     folder: Path
     targets: list[str]
-    rules: Path
+    rules: Path | None = None
     job: str = "ostraka"
     interval_seconds: float = 1.0
     process: subprocess.Popen[bytes] | None = None
@@ -43,11 +43,12 @@ class Prometheus:
         interval = f"{int(self.interval_seconds * 1000)}ms"
         config = {
             "global": {"scrape_interval": interval, "evaluation_interval": interval},
-            "rule_files": [str(self.rules)],
+            "rule_files": [str(self.rules)] if self.rules else [],
             "scrape_configs": [
-                {"job_name": self.job, "static_configs": [{"targets": self.targets}]}
+                {"job_name": self.job, "file_sd_configs": [{"files": ["targets.json"]}]}
             ],
         }
+        self.discover(self.targets)
         file = self.folder / "prometheus.yml"
         file.write_text(yaml.safe_dump(config))
         self._log = self.folder / "prometheus.log"
@@ -71,6 +72,12 @@ class Prometheus:
                 assert time.monotonic() < end, self._log.read_text()
                 time.sleep(0.1)
 
+    def discover(self, targets: list[str]) -> None:
+        """Replace the targets, as service discovery does when pods come and go."""
+        new = self.folder / "targets.new"
+        new.write_text(json.dumps([{"targets": targets}]))
+        new.replace(self.folder / "targets.json")
+
     def stop(self) -> None:
         if self.process is not None:
             self.process.kill()
@@ -90,18 +97,6 @@ class Prometheus:
         found = self._get("/api/v1/query", query=expression)["result"]
         return [(series["metric"], float(series["value"][1])) for series in found]
 
-    def history(self, expression: str, seconds: float) -> list[tuple[dict[str, str], list[Any]]]:
-        """Labels and [time, value] pairs of every series over the last seconds."""
-        now = time.time()
-        found = self._get(
-            "/api/v1/query_range",
-            query=expression,
-            start=str(now - seconds),
-            end=str(now),
-            step=str(max(0.5, seconds / 300)),
-        )["result"]
-        return [(series["metric"], series["values"]) for series in found]
-
     def firing(self) -> set[str]:
         """Names of the alerts that fire."""
         alerts = self._get("/api/v1/alerts")["alerts"]
@@ -114,14 +109,13 @@ class Prometheus:
             assert time.monotonic() < end, f"{expression} stays empty"
             time.sleep(0.2)
 
-    def wait_for(self, name: str, *, fires: bool, seconds: float = 30) -> float:
-        """Wait until an alert fires or resolves, and return the seconds that this took."""
+    def wait_for(self, name: str, *, fires: bool, seconds: float = 30) -> None:
+        """Wait until an alert fires or resolves."""
         start = time.monotonic()
         while (name in self.firing()) is not fires:
             word = "fire" if fires else "clear"
             assert time.monotonic() - start < seconds, f"{name} does not {word}: {self.firing()}"
             time.sleep(0.2)
-        return time.monotonic() - start
 
 
 def values(found: list[tuple[dict[str, str], float]]) -> list[float]:

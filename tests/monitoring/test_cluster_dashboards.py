@@ -2,7 +2,6 @@
 
 import contextlib
 import functools
-import os
 import threading
 from collections.abc import Iterator
 from functools import partial
@@ -17,7 +16,6 @@ from botocore.exceptions import BotoCoreError, ClientError
 from ops.dashboards.pages import ALERTS
 from tests.monitoring.expressions import hastened, panel_expressions, rules, without_thresholds
 from tests.monitoring.prometheus import Prometheus, binary, values
-from tests.monitoring.table import table
 from tests.support.aws_session import SESSION
 from tests.support.local_cluster import ClusterFailed, LocalCluster
 from tests.support.replicated_buckets import SOURCE, replicate
@@ -131,7 +129,7 @@ def prometheus(
 
 
 def test_metrics_show_a_node_failing_and_recovering(
-    cluster: LocalCluster, prometheus: Prometheus, tmp_path: Path
+    cluster: LocalCluster, prometheus: Prometheus
 ) -> None:
     """Each drive of the node has its own series."""
     for name in ("OstrakaNodeDead", "OstrakaDriveDead", "OstrakaToleranceGone"):
@@ -140,10 +138,9 @@ def test_metrics_show_a_node_failing_and_recovering(
     counted = "min(sum by (instance) (ostraka_stored_blob_bytes))"
     prometheus.wait_until(f"{counted} >= {WIDE_SIZE_BYTES}", seconds=120)
     cluster.members["node3"].kill()
-    fired = {
-        name: prometheus.wait_for(name, fires=True)
-        for name in ("OstrakaNodeDead", "OstrakaDriveDead")
-    }
+    fired = ("OstrakaNodeDead", "OstrakaDriveDead")
+    for name in fired:
+        prometheus.wait_for(name, fires=True)
     missing = prometheus.query('max by (drive) (ostraka_drive_state{state="missing"}) == 1')
     assert len(missing) == 2
     # The node may only be restarting, so nobody is paged, even with the waiting times shortened.
@@ -154,10 +151,8 @@ def test_metrics_show_a_node_failing_and_recovering(
     prometheus.wait_until('min(ostraka_stored_blobs{tolerance="0"}) > 0')
     cluster.members["node3"].start()
     prometheus.wait_until('max(ostraka_stored_blobs{tolerance=~"lost|0|1"}) == 0', seconds=60)
-    cleared = {name: prometheus.wait_for(name, fires=False, seconds=60) for name in fired}
-    reported = table(prometheus, fired, cleared)
-    (Path(os.environ.get("PICTURES") or tmp_path) / "cluster.md").write_text(reported)
-    assert "| OstrakaNodeDead |" in reported
+    for name in fired:
+        prometheus.wait_for(name, fires=False, seconds=60)
 
 
 def without_range(name: str) -> str:

@@ -1,5 +1,6 @@
 """Metric names, and whether generated files are current."""
 
+import json
 import re
 from pathlib import Path
 
@@ -9,7 +10,8 @@ from ops.dashboards import pages as dashboards
 from ops.monitoring.metrics import LIFECYCLE_OUTCOMES
 from ops.reference import metrics, pages
 from pytest_ostraka import plugin
-from tests.monitoring.expressions import panel_expressions, panels_of, rules
+from tests.monitoring.expressions import panel_expressions, rules
+from tests.monitoring.screen import dashboard_names, load_dashboard, panels_of
 
 RUNBOOKS = Path(__file__).parents[2] / "ops" / "runbooks"
 FAMILIES = {family.name: family for family in metrics.iter_metric_families()}
@@ -77,9 +79,7 @@ def test_expressions_name_only_metrics_that_exist() -> None:
 
 def test_cluster_wide_gauges_are_not_summed() -> None:
     """Every process reports the same store-wide value, so a sum would grow with their number."""
-    alike = (
-        r"ostraka_(?:drive|repairs|scrub|lifecycle|events|replication|snapshot|stored|bucket)_\w+"
-    )
+    alike = r"ostraka_(?:drive|repairs|scrub|lifecycle|events|replication|snapshot|stored|bucket|usable)_\w+"
     expressions = [expression for _, _, expression in panel_expressions()]
     for expression in [*expressions, *(rule.expression for rule in rules())]:
         assert not re.search(rf"sum by \([^)]*\) \((?:\w+\()?{alike}", expression), expression
@@ -90,36 +90,59 @@ def test_every_metric_is_used_by_a_panel_or_alert() -> None:
     assert [name for name in FAMILIES if name not in text] == []
 
 
-def test_panels_have_titles_and_explain_themselves() -> None:
-    for dashboard in dashboards.DASHBOARDS:
-        titles = [panel.title for panel in panels_of(dashboard)]
-        assert len(titles) == len(set(titles))
-        assert all(len(panel.description) > 5 for panel in panels_of(dashboard))
-        document = dashboard.document()
-        places = [panel["gridPos"] for panel in document["panels"]]
-        cells = [
-            (x, y)
-            for place in places
-            for x in range(place["x"], place["x"] + place["w"])
-            for y in range(place["y"], place["y"] + place["h"])
-        ]
-        assert len(cells) == len(set(cells)), "panels overlap"
-        assert all(x < 24 for x, _ in cells)
+def test_dashboards_keep_their_uids() -> None:
+    """Bookmarks and links in other dashboards contain them."""
+    for name in (
+        "health",
+        "traffic",
+        "buckets",
+        "node",
+        "drives",
+        "processes",
+        "etcd",
+        "postgresql",
+    ):
+        assert load_dashboard(name)["uid"] == f"ostraka-{name}"
 
 
-def test_bar_panels_use_instant_queries() -> None:
-    """With a range query, Grafana would show the last value of series that have left the top
-    five.
-    """
-    bars = [
-        panel
-        for dashboard in dashboards.DASHBOARDS
-        for panel in dashboard.document()["panels"]
-        if panel["type"] == "bargauge"
+@pytest.mark.parametrize("name", dashboard_names())
+def test_panels_have_titles_and_explain_themselves(name: str) -> None:
+    dashboard = load_dashboard(name)
+    panels = panels_of(dashboard)
+    everything = panels + [panel for panel in dashboard["panels"] if panel["type"] == "row"]
+    assert len({panel["title"] for panel in panels}) == len(panels)
+    assert len({panel["id"] for panel in everything}) == len(everything)
+    assert all(len(panel["description"]) > 5 for panel in panels if panel["targets"])
+    cells = [
+        (x, y)
+        for place in (panel["gridPos"] for panel in everything)
+        for x in range(place["x"], place["x"] + place["w"])
+        for y in range(place["y"], place["y"] + place["h"])
     ]
-    assert len(bars) >= 2
-    for panel in bars:
+    assert len(cells) == len(set(cells)), "panels overlap"
+    assert all(x < 24 for x, _ in cells)
+
+
+def test_panels_of_current_values_use_instant_queries() -> None:
+    """With a range query, Grafana would show the last value of series that have ended."""
+    panels = [panel for name in dashboard_names() for panel in panels_of(load_dashboard(name))]
+    current = [panel for panel in panels if "reduceOptions" in panel["options"]]
+    assert {panel["type"] for panel in current} == {"stat", "bargauge"}
+    for panel in current:
         assert all(t["instant"] and not t["range"] for t in panel["targets"]), panel["title"]
+
+
+def test_health_fits_on_one_screen_until_a_row_is_opened() -> None:
+    panels = load_dashboard("health")["panels"]
+    visible = [panel for panel in panels if not panel.get("collapsed")]
+    assert {panel["type"] for panel in visible} == {"stat"}, "only these turn red without data"
+    assert max(panel["gridPos"]["y"] + panel["gridPos"]["h"] for panel in visible) <= 18
+
+
+def test_each_dashboard_fits_into_a_config_map_that_kubectl_applies() -> None:
+    """`kubectl apply` copies the object into an annotation, which is limited to 256 KiB."""
+    for path, content in dashboards.render_generated_files().items():
+        assert len(json.dumps(content)) < 250_000, path.name
 
 
 def test_every_alert_has_a_runbook_and_every_runbook_an_alert() -> None:

@@ -3,15 +3,13 @@
 import base64
 import contextlib
 import json
-import os
 import random
-import re
 import threading
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -19,11 +17,9 @@ import pytest
 import yaml  # type: ignore[import-untyped]
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ops.dashboards.pages import ALERTS, DASHBOARDS
+from ops.dashboards.pages import ALERTS
 from tests.monitoring.expressions import hastened, panel_expressions, rules, without_thresholds
-from tests.monitoring.picture import draw
 from tests.monitoring.prometheus import Prometheus, binary, values
-from tests.monitoring.table import table
 from tests.support.etcd_process import EtcdCluster
 from tests.support.replicated_buckets import SOURCE, replicate
 from tests.support.small_disks import DISK_SIZE_BYTES, fill, run
@@ -44,14 +40,6 @@ class Scene:
     """Receives an event for every object that the load deletes."""
     disk: Path | None
     """A drive of the store with a small filesystem of its own, where one could be mounted."""
-    began: float = field(default_factory=time.monotonic)
-    fired: dict[str, float] = field(default_factory=dict)
-    cleared: dict[str, float] = field(default_factory=dict)
-
-    def wait_for(self, name: str, *, fires: bool, seconds: float = 30) -> None:
-        """Wait until an alert fires or resolves, and record the time for the table."""
-        took = self.prometheus.wait_for(name, fires=fires, seconds=seconds)
-        (self.fired if fires else self.cleared)[name] = took
 
     def take_away(self, *numbers: int) -> None:
         """Make these drives disappear, as if they were unmounted."""
@@ -183,17 +171,17 @@ def test_alerts_fire_and_clear(scene: Scene) -> None:
         prometheus.wait_for(name, fires=False)
     scene.take_away(1)
     for name in ("OstrakaDriveDead", "OstrakaToleranceReduced"):
-        scene.wait_for(name, fires=True)
+        scene.prometheus.wait_for(name, fires=True)
     assert "OstrakaNoWriteQuorum" not in prometheus.firing()
     scene.take_away(2, 3, 4)
     for name in ("OstrakaToleranceGone", "OstrakaNoWriteQuorum", "OstrakaErrorRateHigh"):
-        scene.wait_for(name, fires=True)
+        scene.prometheus.wait_for(name, fires=True)
     scene.bring_back(1, 2, 3, 4)
     for name in (
         "OstrakaNoWriteQuorum", "OstrakaErrorRateHigh", "OstrakaDriveDead",
         "OstrakaToleranceGone", "OstrakaToleranceReduced",
     ):  # fmt: skip
-        scene.wait_for(name, fires=False, seconds=60)
+        scene.prometheus.wait_for(name, fires=False, seconds=60)
 
 
 def test_drive_full_alert_fires_and_resolves(scene: Scene) -> None:
@@ -202,10 +190,10 @@ def test_drive_full_alert_fires_and_resolves(scene: Scene) -> None:
         pytest.skip("a filesystem cannot be mounted here")
     assert "OstrakaDriveFull" not in scene.prometheus.firing()
     others = fill(scene.disk)
-    scene.wait_for("OstrakaDriveFull", fires=True)
+    scene.prometheus.wait_for("OstrakaDriveFull", fires=True)
     assert not {"OstrakaNoWriteQuorum", "OstrakaErrorRateHigh"} & scene.prometheus.firing()
     others.unlink()
-    scene.wait_for("OstrakaDriveFull", fires=False, seconds=90)
+    scene.prometheus.wait_for("OstrakaDriveFull", fires=False, seconds=90)
 
 
 def test_etcd_space_alert_fires_and_resolves(scene: Scene) -> None:
@@ -217,23 +205,23 @@ def test_etcd_space_alert_fires_and_resolves(scene: Scene) -> None:
         if int(call_etcd_json(url, "maintenance/status")["dbSize"]) > 0.85 * ETCD_QUOTA_BYTES:
             break
         call_etcd_json(url, "kv/put", key=text(b"large%d" % number), value=large)
-    scene.wait_for("OstrakaEtcdHeadroom", fires=True)
+    scene.prometheus.wait_for("OstrakaEtcdHeadroom", fires=True)
     gone = call_etcd_json(url, "kv/deleterange", key=text(b"large"), range_end=text(b"larg\xff"))
     call_etcd_json(url, "kv/compaction", revision=gone["header"]["revision"], physical=True)
     call_etcd_json(url, "maintenance/defragment")
     for alarm in call_etcd_json(url, "maintenance/alarm", action="GET").get("alarms", ()):
         # The file may have grown beyond the quota at once: etcd takes no writes until somebody says so.
         call_etcd_json(url, "maintenance/alarm", action="DEACTIVATE", **alarm)
-    scene.wait_for("OstrakaEtcdHeadroom", fires=False)
+    scene.prometheus.wait_for("OstrakaEtcdHeadroom", fires=False)
     assert "OstrakaEtcdNoLeader" not in prometheus.firing()
 
 
 def test_event_delivery_alert_fires_and_resolves(scene: Scene) -> None:
     assert "OstrakaEventsNotTaken" not in scene.prometheus.firing()
     scene.webhook.status = 503
-    scene.wait_for("OstrakaEventsNotTaken", fires=True, seconds=60)
+    scene.prometheus.wait_for("OstrakaEventsNotTaken", fires=True, seconds=60)
     scene.webhook.status = 200
-    scene.wait_for("OstrakaEventsNotTaken", fires=False, seconds=90)
+    scene.prometheus.wait_for("OstrakaEventsNotTaken", fires=False, seconds=90)
 
 
 def test_every_expression_of_every_panel_returns_series(scene: Scene) -> None:
@@ -286,18 +274,3 @@ def test_the_store_shows_no_metric_that_the_reference_lacks(scene: Scene) -> Non
         if label
     }
     assert labels <= set(LABELS)
-
-
-def test_print_summary_table_and_draw_dashboards(scene: Scene, tmp_path: Path) -> None:
-    """Also draws the dashboards. The variable PICTURES names a directory in which to keep them."""
-    folder = Path(os.environ.get("PICTURES") or tmp_path)
-    reported = table(scene.prometheus, scene.fired, scene.cleared)
-    (folder / "store.md").write_text(reported)
-    for name in scene.fired:
-        assert re.search(
-            rf"^\| {name} \| \d+ \| [\d.]+ s \| [\d.]+ s \|$", reported, re.MULTILINE
-        ), reported
-    for dashboard in DASHBOARDS:
-        picture = draw(dashboard, scene.prometheus, time.monotonic() - scene.began)
-        assert "no data" not in picture
-        (folder / f"{dashboard.name}.svg").write_text(picture)

@@ -31,6 +31,7 @@ from ops.admin.api.audited_names import claimed_access_key
 from ops.admin.api.probes import LIVE_PATH, LIVE_RESPONSE, READY_PATH, readiness_response
 from ops.admin.api.routing import JSON, BackendReadinessGate, openapi_schema, signed_router
 from ops.admin.errors import AdminError, ErrorResponse, unavailable
+from ops.admin.trends import read_usable_space
 from ops.monitoring.metrics import render_store_metrics
 from placement.errors import MetastoreUnavailable, PeerUnavailable, PlacementError
 
@@ -88,7 +89,11 @@ def build_admin_app(
     """Return the full application of an admin port. Every request except GET is audited."""
 
     async def metrics() -> bytes:
-        return render_store_metrics(await gate.require_backend().counts())
+        backend = gate.require_backend()
+        status = await backend.status()
+        counts = await backend.counts(status)
+        counts.space = await read_usable_space(backend.clients.metastore, status)
+        return render_store_metrics(counts)
 
     app = build_health_app(gate.why_unready, metrics)
     app.state.gate = gate

@@ -1,12 +1,22 @@
 """/metrics of a store with several workers, before and after processes are replaced."""
 
+import asyncio
+import math
 import operator
 import os
 import signal
+import time
 from functools import partial
 from pathlib import Path
 
-from tests.support.store_process import StoreProcess, processes_of
+import pytest
+
+from gateway.metadata import keys
+from gateway.metadata.records import encode
+from ops.trends.sizes import SizeSample, SizeTrend
+from placement.metastore.interface import Put, Txn
+from tests.support.store_metadata import metadata_of
+from tests.support.store_process import StoreProcess, processes_of, served
 from tests.support.waiting import eventually
 
 PROCESSES = ("storage", "keeper", "worker-0", "worker-1", "worker-2")
@@ -156,3 +166,19 @@ def test_blob_counts_by_tolerance_follow_drive_failures(tmp_path: Path) -> None:
         eventually(lambda: store.metrics().get("ostraka_misplaced_shards") == 0, 30)
     finally:
         store.kill()
+
+
+async def test_time_until_full_is_the_forecast_of_the_console(tmp_path: Path) -> None:
+    with served(tmp_path / "data", ("--workers", "1")) as store:
+        assert store.metrics()["ostraka_time_until_full_seconds"] == math.inf
+        now, day = int(time.time()), 86_400
+        samples = tuple(
+            SizeSample(at_seconds=now - days * day, size_bytes=90 - days, capacity_bytes=100)
+            for days in range(30, -1, -1)
+        )
+        trend = Put(keys.SPACE_TREND, encode(SizeTrend(samples=samples)))
+        async with metadata_of(store) as metastore:
+            while await metastore.get_many([keys.SPACE_TREND]) == (None,):  # noqa: ASYNC110
+                await asyncio.sleep(0.1)  # the keeper's first sample would replace ours
+            await metastore.txn(Txn((), (trend,)))
+        assert store.metrics()["ostraka_time_until_full_seconds"] == pytest.approx(10 * day)
