@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from ops.health.problems import Code, problem
-from ops.health.result import Problem
+from ops.health.result import Problem, Severity
 from ops.health.stopping.evidence import StopEvidence
 from ops.health.stopping.verdict import complete_map, judge_next_stop, survives_any_machine
 from ops.health.system_rules import join_names
@@ -30,7 +30,9 @@ def machine_problems(evidence: StopEvidence, *, is_otherwise_ok: bool) -> Iterat
         # The problem `gateways_connecting` covers the gateways, with a time limit.
         verdict = judge_next_stop(dataclasses.replace(evidence, node_lacking_gateways=""))
         if verdict.reason_to_wait and not verdict.lasting_reason:
-            yield problem(Code.RESTART_MUST_WAIT, reason=verdict.reason_to_wait)
+            # Without doubt about the shards, the wait is for hardware rather than for routine work.
+            severity = None if evidence.doubt else Severity.WARNING
+            yield problem(Code.RESTART_MUST_WAIT, severity=severity, reason=verdict.reason_to_wait)
 
 
 def _drive_layout_problems(evidence: StopEvidence) -> Iterator[Problem]:

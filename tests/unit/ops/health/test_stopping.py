@@ -189,6 +189,14 @@ def test_a_node_that_returns_after_a_long_absence_is_not_ready_before_its_drives
     assert state_and_codes(returned) == (State.DEGRADED, {"restart_must_wait"})
 
 
+def test_a_needed_machine_that_stays_off_is_a_warning_even_after_the_rebuild():
+    health = assess_health(with_drives_out(settled("uuuu uuuu nnnn"), range(8, 12)))
+    assert (health.problems[0].code, health.problems[0].severity) == (
+        "restart_must_wait",
+        "warning",
+    )
+
+
 def test_several_machines_are_judged_together():
     inputs = with_etcd(settled(SIX))
     assert may_stop(inputs, "m3", "m4").is_safe
