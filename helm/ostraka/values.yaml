@@ -54,15 +54,15 @@ auditLog: ""
 
 rootCredentials:
   # Secret with root's `access-key` (3 to 128 letters, digits, _+.@-) and `secret-key` (8 to 128
-  # printable characters). If empty, random credentials are generated at the first install and kept
-  # across upgrades. In mode `cluster`, editing the secret later does not change root's credentials
+  # printable characters). If empty, a job generates random credentials once, and no upgrade or
+  # sync changes them. In mode `cluster`, editing the secret later does not change root's credentials
   # (see `ops/docs/kubernetes.md`).
   existingSecret: ""
 
 clusterKey:
   # Secret with the key `cluster.key`: 32 random bytes that encrypt stored secrets and authenticate
-  # the processes to each other. If empty, a key is generated at the first install and kept across
-  # upgrades and after uninstall. Back it up, because the accounts' secrets are lost without it. In
+  # the processes to each other. If empty, a key is generated once, while all volumes are blank, and
+  # kept after uninstall. Back it up, because the accounts' secrets are lost without it. In
   # mode `single`, an existing store keeps its key: the chart copies it into its own secret, and a
   # secret named here must hold that key.
   existingSecret: ""
@@ -601,6 +601,17 @@ provisioning:
   # Seconds that the job waits for the store to become ready.
   waitSeconds: 600
 
+# The pods of all jobs: secrets, the first cluster map, provisioning, etcd snapshots and `helm test`.
+jobs:
+  # Node selector of the pods.
+  nodeSelector: {}
+  # Tolerations of the pods. If empty, `store.tolerations` or `node.tolerations` is used.
+  tolerations: []
+  # Affinity rules of the pods.
+  affinity: {}
+  # Priority class of the pods.
+  priorityClassName: ""
+
 monitoring:
   # Add `prometheus.io` annotations to the pods, for a Prometheus without the operator.
   scrapeAnnotations: true
@@ -645,10 +656,10 @@ networkPolicy:
   adminFrom: []
 
 serviceAccount:
-  # Create service accounts. They have no permissions, except that the storage nodes' account may
-  # get nodes if `node.zone.from` is `nodeLabel`, and the store's account may get and patch the
-  # secret with the cluster key unless `clusterKey.existingSecret` is set. The COSI driver's account
-  # has the permissions that its sidecar needs.
+  # Create service accounts. They have no permissions, with these exceptions. The storage nodes may
+  # get nodes if `node.zone.from` is `nodeLabel`. The pods with drives may get, create and patch the
+  # generated secret with the cluster key, and the job RELEASE-secrets all generated secrets. The
+  # COSI driver's account has the permissions that its sidecar needs.
   create: true
   # Name of an existing service account, if `serviceAccount.create` is false.
   name: ""

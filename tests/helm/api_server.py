@@ -29,6 +29,7 @@ class ApiServer:
         self._binary, self._folder = binary, folder
         (port,) = free_ports(1)
         self.url = f"https://127.0.0.1:{port}"
+        self.certificate = folder / "certificates" / "apiserver.crt"
         self._port = port
         self._etcd: EtcdCluster | None = None
         self._process: subprocess.Popen[bytes] | None = None

@@ -1,7 +1,7 @@
 """Runs inside the tools' environment: renders a chart many times, without validating values or objects.
 
 Standard input: {"chart": path, "sets": [values, …]}. Standard output: for each set {"error": text,
-"digest": a hash of the objects, "notes": text}. The hash omits comments and generated keys.
+"digest": a hash of the objects, "notes": text}. The hash omits comments.
 """
 
 import hashlib
@@ -14,7 +14,7 @@ from typing import Any
 
 import helm_python  # type: ignore[import-not-found]
 
-IRRELEVANT = re.compile(r"\n(#|  (access-key|secret-key|cluster\.key|session\.key): ).*")
+IRRELEVANT = re.compile(r"\n#.*")
 
 
 def render(chart: Any, values: dict[str, Any]) -> dict[str, str]:

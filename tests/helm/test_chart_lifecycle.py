@@ -12,6 +12,12 @@ from tests.support.chart_values import Manifest, manifests_of, named_manifest, p
 
 SETS = {
     **{name: ACCEPTED[name] for name in ("single", "single-secured", "cluster", "cluster-full")},
+    "cluster-small": ACCEPTED["cluster-small"],
+    "tainted": ACCEPTED["cluster-full"]
+    | {
+        "node": {"tolerations": [{"operator": "Exists"}]},
+        "jobs": {"nodeSelector": {"pool": "jobs"}},
+    },
     "one-member": {**CLUSTER, "etcd": {"replicas": 1}},
     "unscraped": {"monitoring": {"scrapeAnnotations": False}},
     "common": ACCEPTED["cluster-full"] | {"node": {}, "extraObjects": []},
@@ -41,16 +47,68 @@ def test_single_mode_never_renders_a_key(rendered: dict[str, Any]) -> None:
     secret = named_manifest(rendered, "single", "Secret", "pots-ostraka-cluster-key")
     assert not {"data", "stringData"} & set(secret)
     assert secret["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
-    (role,) = manifests_of(rendered, "single", "Role")
-    (rule,) = role["rules"]
-    assert rule["resourceNames"] == ["pots-ostraka-cluster-key"]
-    assert rule["verbs"] == ["get", "patch"]
     pod = pod_of(named_manifest(rendered, "single", "StatefulSet", "pots-ostraka-store"))
     (init,), (store,) = pod["initContainers"], pod["containers"]
     mounted, output, *_ = init["args"]
     assert volume_of(pod, init, mounted)["secret"]["secretName"] == "pots-ostraka-cluster-key"
     assert environment_of(store)["OSTRAKA_CLUSTER_KEY_FILE"] == output
     assert volume_of(pod, init, output) == volume_of(pod, store, output)
+
+
+def test_rendering_twice_gives_the_same_objects(rendered: dict[str, Any]) -> None:
+    again = run_helm({"chart": str(CHART), "sets": SETS, "versions": [], "schemas": ""})
+    assert again == rendered
+    assert manifests_of(rendered, "cluster-full", "Secret") == []
+
+
+def test_tokens_reach_only_the_secrets_that_they_fill(rendered: dict[str, Any]) -> None:
+    for name, storage, others in (("single", "store", []), ("cluster", "node", ["cluster-key"])):
+        allowed = {}
+        for binding in manifests_of(rendered, name, "RoleBinding"):
+            (rule,) = named_manifest(rendered, name, "Role", binding["roleRef"]["name"])["rules"]
+            assert rule["verbs"] == ["get", "create", "patch"]
+            allowed[binding["subjects"][0]["name"]] = rule["resourceNames"]
+        assert allowed == {
+            f"pots-ostraka-{storage}": ["pots-ostraka-cluster-key"],
+            "pots-ostraka-secrets": [f"pots-ostraka-{secret}" for secret in (*others, "root")],
+        }
+
+
+def test_changed_jobs_get_new_names(rendered: dict[str, Any]) -> None:
+    """Jobs and pods are immutable, so `kubectl apply` would fail."""
+    before, after = (
+        {
+            manifest["metadata"]["name"]
+            for manifest in manifests_of(rendered, name)
+            if manifest["kind"] in ("Job", "Pod")
+        }
+        for name in ("cluster-full", "tainted")
+    )
+    assert len(before) == len(after) >= 5
+    assert not before & after
+
+
+def test_jobs_run_where_all_machines_are_tainted(rendered: dict[str, Any]) -> None:
+    for manifest in manifests_of(rendered, "tainted"):
+        if manifest["kind"] in ("Job", "CronJob", "Pod"):
+            assert pod_of(manifest)["tolerations"] == [{"operator": "Exists"}]
+            assert pod_of(manifest)["nodeSelector"] == {"pool": "jobs"}
+
+
+def test_pods_of_another_mode_or_name_cannot_start(rendered: dict[str, Any]) -> None:
+    """The pods need a key of an immutable ConfigMap, which only the first StatefulSet has."""
+    keys = set()
+    for name, called in (
+        ("single", "pots-ostraka-store"), ("cluster", "pots-ostraka-node"), ("cluster-small", "jar-node"),
+    ):  # fmt: skip
+        guard = named_manifest(rendered, name, "ConfigMap", "pots-ostraka-mode")
+        assert guard["immutable"] is True
+        (key,) = guard["data"]
+        container = pod_of(named_manifest(rendered, name, "StatefulSet", called))["containers"][0]
+        needed = {"configMapKeyRef": {"name": "pots-ostraka-mode", "key": key}}
+        assert needed in [entry.get("valueFrom") for entry in container["env"]]
+        keys.add(key)
+    assert len(keys) == 3
 
 
 def test_single_mode_uses_an_existing_secret_without_permissions(rendered: dict[str, Any]) -> None:

@@ -138,16 +138,22 @@ def make_account(server: ApiServer, namespace: str, name: str) -> None:
 def secrets(server: ApiServer, namespace: str) -> dict[str, Any]:
     """Return the contents of the chart's Secrets by name."""
     found = server.request("GET", f"/api/v1/namespaces/{namespace}/secrets")["items"]
-    return {s["metadata"]["name"]: s["data"] for s in found if s["type"] == "Opaque"}
+    return {s["metadata"]["name"]: s.get("data") for s in found if s["type"] == "Opaque"}
 
 
-def fill_empty_secrets(server: ApiServer, namespace: str) -> None:
-    """Do what the pod of mode `single` does: save the cluster key into its empty Secret."""
+def fill_secrets(server: ApiServer, namespace: str) -> None:
+    """Do what the pods do: create or fill the Secrets that their roles name."""
     path = f"/api/v1/namespaces/{namespace}/secrets"
-    for secret in server.request("GET", path)["items"]:
-        if "data" not in secret:
-            filled = secret | {"stringData": {"cluster.key": "saved by the pod"}}
-            server.request("PUT", f"{path}/{secret['metadata']['name']}", filled)
+    roles = server.request(
+        "GET", f"/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}/roles"
+    )
+    listed = {secret["metadata"]["name"]: secret for secret in server.request("GET", path)["items"]}
+    filled = {"stringData": dict.fromkeys(("access-key", "secret-key", "cluster.key"), "saved")}
+    for name in {n for role in roles["items"] for n in role["rules"][0].get("resourceNames", [])}:
+        if name in listed:
+            server.request("PUT", f"{path}/{name}", listed[name] | filled)
+        elif not name.endswith("-console"):
+            server.request("POST", path, {"metadata": {"name": name}} | filled)
 
 
 def helm(server: ApiServer, *steps: dict[str, Any]) -> None:
@@ -172,14 +178,12 @@ def test_a_release_is_installed_upgraded_and_uninstalled(server: ApiServer, name
     helm(server, {"do": "install", "values": ACCEPTED[name], "dry_run": True, **at})
     assert secrets(server, name) == {}, "a dry run leaves nothing"
     helm(server, {"do": "install", "values": values, **at})
-    fill_empty_secrets(server, name)
-    first = secrets(server, name)
-    # The console's key protects only sessions, so it is deleted with the release.
-    kept = {secret: data for secret, data in first.items() if "session.key" not in data}
+    fill_secrets(server, name)
+    kept = secrets(server, name)
     assert len(kept) == (0 if "rootCredentials" in values else 2)
     newer = {**values, "image": {**values.get("image", {}), "tag": "9.9.9"}}
     helm(server, {"do": "upgrade", "values": newer, **at})
-    assert secrets(server, name) == first
+    assert secrets(server, name) == kept
     kinds = server.request("GET", f"/apis/apps/v1/namespaces/{name}/statefulsets")["items"]
     assert kinds
     pods_fit(server, name, kinds)

@@ -5,8 +5,13 @@ import json
 import threading
 from typing import Any, ClassVar
 
+import yaml
+
 from tests.helm.generate import CHART
 from tests.helm.toolbox import run_live, toolbox_or_skip
+
+OF_HELM = {"meta.helm.sh/release-name": "pots"}
+KEPT = {"helm.sh/resource-policy": "keep"}
 
 
 class Running(http.server.BaseHTTPRequestHandler):
@@ -96,6 +101,18 @@ class Running(http.server.BaseHTTPRequestHandler):
                     ("pans-ostraka-store", "pans", "store"),
                 )
             ],
+        },
+        **{
+            f"/api/v1/namespaces/clay/secrets/{name}": {
+                "kind": "Secret", "apiVersion": "v1", "metadata": {"annotations": annotations},
+                "data": dict.fromkeys(keys, "b2xk"),
+            }
+            for release, kept in (("old", OF_HELM | KEPT), ("new", KEPT))
+            for name, keys, annotations in (
+                (f"{release}-root", ("access-key", "secret-key"), kept),
+                (f"{release}-cluster-key", ("cluster.key",), kept),
+                (f"{release}-console", ("session.key",), OF_HELM if release == "old" else kept),
+            )
         },
         f"{NAMES}/deployments/pots-ostraka-gateway": {
             "kind": "Deployment", "apiVersion": "apps/v1", "spec": {"replicas": 5},
@@ -216,3 +233,30 @@ def test_upgrade_of_a_stuck_store_advises_deleting_its_pod() -> None:
     )
     assert "kubectl -n clay delete pod jar-store-0" in stuck
     assert "nothing" in absent
+
+
+def show_secrets(name: str, helm_version: str) -> dict[str, Any]:
+    """Return values whose error message has secrets.yaml, as this version of Helm renders it."""
+    capabilities = f'dict "HelmVersion" (dict "Version" "{helm_version}")'
+    context = f'set (omit . "Capabilities") "Capabilities" ({capabilities})'
+    show = f'{{{{ include "ostraka/templates/secrets.yaml" ({context}) | toJson | fail }}}}'
+    return {"fullnameOverride": name, "console": {"enabled": True}, "extraObjects": [show]}
+
+
+def test_secrets_of_older_charts_stay_listed_only_where_helm_needs_that() -> None:
+    """A listed value would undo a rotation at a rollback. Complete Secrets need no job or role."""
+    messages = helm_messages(
+        show_secrets("old", "v3.14.0"),
+        show_secrets("old", "v4.2.0"),
+        show_secrets("new", "v3.14.0"),
+    )
+    helm3, helm4, generated = (
+        {
+            thing["metadata"]["name"]: set(thing["data"].values())
+            for thing in yaml.safe_load_all(json.loads(message[message.index('): "') + 3 :]))
+        }
+        for message in messages
+    )
+    assert helm3 == {f"old-{name}": {"b2xk"} for name in ("root", "cluster-key", "console")}
+    assert helm4 == {"old-console": {"b2xk"}}, "Helm would delete it, because it is not marked"
+    assert generated == {}

@@ -1,25 +1,18 @@
 """Runs the scripts of the chart's jobs and init containers."""
 
-import base64
-import http.server
 import json
-import os
 import runpy
-import ssl
 import subprocess
-import threading
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any
 
 import pytest
 from botocore.exceptions import ClientError
 
-from storage_node.formats.identity import IDENTITY_NAME
 from tests.functional.conftest import error_of
 from tests.helm.certificate import make_certificate
 from tests.support.botocore_programs import run_program
-from tests.support.etcd_operator import write_certificates
 from tests.support.iam_clients import client_of
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, served_until_killed
 from tests.support.waiting import eventually
@@ -299,116 +292,3 @@ def test_an_empty_snapshot_replaces_none(tmp_path: Path) -> None:
     (tmp_path / "new.db").touch()
     assert run("snapshots.py", str(tmp_path), "1").returncode != 0
     assert (tmp_path / "etcd-20260101T000000Z.db").exists()
-
-
-STRICT = """
-import ssl
-made = ssl.create_default_context
-def create(*arguments, **options):
-    context = made(*arguments, **options)
-    context.verify_flags |= ssl.VERIFY_X509_STRICT
-    return context
-ssl.create_default_context = create
-"""
-
-
-class ApiServer(http.server.BaseHTTPRequestHandler):
-    """The part of the Kubernetes API that the init containers use."""
-
-    secret: ClassVar[dict[str, Any]] = {}
-
-    def do_GET(self) -> None:
-        assert self.headers["Authorization"] == "Bearer token-of-the-pod"
-        labels = {"topology.kubernetes.io/zone": "cellar"} if self.path.endswith("/n1") else {}
-        is_secret = self.path == "/api/v1/namespaces/clay/secrets/key"
-        self.send_response(200 if is_secret or self.path.startswith("/api/v1/nodes/") else 404)
-        self.end_headers()
-        found = self.secret if is_secret else {"metadata": {"labels": labels}}
-        self.wfile.write(json.dumps(found).encode())
-
-    def do_PATCH(self) -> None:
-        patch = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        assert patch["metadata"] == self.secret["metadata"]
-        self.secret.update(patch)
-        self.do_GET()
-
-    def log_message(self, *_: Any) -> None: ...
-
-
-@pytest.fixture
-def api(tmp_path: Path) -> Iterator[dict[str, str]]:
-    """Start a server whose certificate the pod trusts, and yield the pod's environment."""
-    ApiServer.secret = {"metadata": {"resourceVersion": "7"}}
-    write_certificates(tmp_path)
-    (tmp_path / "ca.pem").rename(tmp_path / "ca.crt")
-    (tmp_path / "token").write_text("token-of-the-pod\n")
-    server = http.server.HTTPServer(("127.0.0.1", 0), ApiServer)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(tmp_path / "server.pem", tmp_path / "server.key")
-    server.socket = context.wrap_socket(server.socket, server_side=True)
-    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-    thread.start()
-    yield {
-        "KUBERNETES_SERVICE_HOST": "127.0.0.1",
-        "KUBERNETES_SERVICE_PORT": str(server.server_address[1]),
-        "IDENTITY_FOLDER": str(tmp_path),
-    }
-    server.shutdown()
-    thread.join()
-    server.server_close()
-
-
-@pytest.mark.parametrize(("node", "zone"), [("n1", "cellar"), ("n2", "default")])
-def test_the_zone_comes_from_the_label_of_the_machine(
-    api: dict[str, str], tmp_path: Path, node: str, zone: str
-) -> None:
-    """A machine without the label gets the default zone. Kubernetes CAs lack extensions that Python
-    3.13 requires by default.
-    """
-    (tmp_path / "sitecustomize.py").write_text(STRICT)
-    file = tmp_path / "zone"
-    environment = {**api, "NODE_NAME": node, "PYTHONPATH": str(tmp_path)}
-    done = run("zone.py", "topology.kubernetes.io/zone", str(file), **environment)
-    assert done.returncode == 0, done.stderr
-    assert file.read_text() == zone
-    assert os.path.getsize(file) > 0
-
-
-def run_key_script(
-    api: dict[str, str], folder: Path, secret: str = "key"
-) -> "subprocess.CompletedProcess[str]":
-    """Run the store's init container with `folder` as both its metadata volume and its drive."""
-    paths = (folder / "mounted", folder / "output", folder, folder)
-    return run("cluster_key.py", *map(str, paths), **api, NAMESPACE="clay", SECRET_NAME=secret)
-
-
-def saved_key() -> bytes:
-    return base64.b64decode(ApiServer.secret["data"]["cluster.key"])
-
-
-def test_new_store_gets_a_key_that_is_saved_once(api: dict[str, str], tmp_path: Path) -> None:
-    assert run_key_script(api, tmp_path).returncode == 0
-    key = saved_key()
-    assert len(key) == 32
-    assert ApiServer.secret["immutable"] is True
-    assert run_key_script(api, tmp_path).returncode == 0  # the mounted Secret is still empty
-    assert (tmp_path / "output").read_bytes() == saved_key() == key
-
-
-def test_existing_store_keeps_its_key(api: dict[str, str], tmp_path: Path) -> None:
-    (tmp_path / IDENTITY_NAME).touch()
-    assert "put your copy into that Secret" in run_key_script(api, tmp_path).stderr
-    assert "data" not in ApiServer.secret
-    (tmp_path / "cluster.key").write_bytes(key := os.urandom(32))
-    assert run_key_script(api, tmp_path).returncode == 0
-    assert (tmp_path / "output").read_bytes() == saved_key() == key
-
-
-def test_kubernetes_is_needed_only_until_the_key_is_saved(
-    api: dict[str, str], tmp_path: Path
-) -> None:
-    assert "cannot save the cluster key" in run_key_script(api, tmp_path, "absent").stderr
-    assert not (tmp_path / "output").exists()
-    (tmp_path / "mounted").write_bytes(key := os.urandom(32))
-    assert run_key_script(api, tmp_path, "absent").returncode == 0
-    assert (tmp_path / "output").read_bytes() == key

@@ -28,3 +28,10 @@ def etcd_config(pod: Manifest) -> dict[str, Any]:
     """Return the configuration that is passed to the script that starts an etcd member."""
     (found,) = [e["value"] for e in pod["initContainers"][0]["env"] if e["name"] == "ETCD_CONFIG"]
     return dict(json.loads(found))
+
+
+def job_of(rendered: dict[str, Any], name: str, container: str) -> Manifest:
+    """Return the job that runs this container. The names of jobs end in a hash."""
+    jobs = manifests_of(rendered, name, "Job")
+    (found,) = [job for job in jobs if pod_of(job)["containers"][0]["name"] == container]
+    return found

@@ -1,87 +1,118 @@
-"""Keeps the cluster key of mode `single` in the chart's Secret, and passes it to the store.
+"""Keeps the cluster key in the chart's Secret, and passes it to a pod that has drives.
 
-Usage: cluster_key.py MOUNTED OUTPUT DIR DRIVE..., with NAMESPACE and SECRET_NAME in the environment.
-MOUNTED is the key's file in the mounted Secret, and the store reads the key from OUTPUT.
+Usage: cluster_key.py MOUNTED OUTPUT VOLUME...
+MOUNTED is the key's file in the mounted Secret, and the pod's main container reads OUTPUT. Once
+MOUNTED exists, this script does not call Kubernetes.
 
-The chart creates the Secret empty, because a template cannot know whether the volumes already hold
-a store. This script fills it once, with the key in DIR or with a new key for a new store, and makes
-it immutable. Later starts find the key in MOUNTED and do not call Kubernetes.
+A key is generated only if the volumes of every pod are blank. Pod 0 writes a random challenge into
+an annotation of the Secret, each blank pod repeats it in its own annotation, and pod 0 then saves
+a key. A pod that holds a store never answers, and an answer to an earlier challenge does not count.
+
+Environment variables:
+    NAMESPACE, SECRET_NAME: the Secret.
+    METADATA_FILE: a file with the labels and annotations of a new Secret.
+    POD_NAME: the name of this pod, which ends in its number.
+    PODS_FILE: a file that contains the number of pods.
+    IMMUTABLE: if not empty, the Secret becomes immutable when it gets the key.
 """
 
 import base64
-import json
 import os
-import ssl
 import sys
-import urllib.request
+import time
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
-IDENTITY = Path(os.environ.get("IDENTITY_FOLDER", "/var/run/secrets/kubernetes.io/serviceaccount"))
+from kubernetes_api import Resource, WriteConflict, create_secret, read_secret, update_secret
+
 SECRET_NAME = os.environ["SECRET_NAME"]
 KEY_NAME = "cluster.key"
 KEY_SIZE_BYTES = 32
+STORE_FILES = (KEY_NAME, "ostraka.json", "ostraka.drive")
+ANSWER_PREFIX = "ostraka/blank-"
+PAUSE_SECONDS = 1
+WAIT_SECONDS_MAX = 600
 
 
-def request_secret(patch: Any = None) -> Any:
-    """Apply the merge patch to the Secret, if one is given, and return the Secret."""
-    host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
-    server = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    request = urllib.request.Request(
-        f"https://{server}/api/v1/namespaces/{os.environ['NAMESPACE']}/secrets/{SECRET_NAME}",
-        data=json.dumps(patch).encode() if patch else None,
-        method="PATCH" if patch else "GET",
-        headers={
-            "Authorization": "Bearer " + (IDENTITY / "token").read_text().strip(),
-            "Content-Type": "application/merge-patch+json",
-        },
+def find_stored_key(volumes: list[Path]) -> bytes | None:
+    """Return the key on the volumes, or None if they are blank. Exit if they hold a store without it."""
+    for volume in volumes:
+        file = volume / KEY_NAME
+        if file.exists() and len(key := file.read_bytes()) == KEY_SIZE_BYTES:
+            return key
+    if any((volume / name).exists() for volume in volumes for name in STORE_FILES):
+        sys.exit(
+            f"the volumes hold a store, but neither they nor the Secret {SECRET_NAME} have its "
+            f"cluster key: put your copy into that Secret as {KEY_NAME}"
+        )
+    return None
+
+
+def save_key(secret: Resource, key: bytes) -> None:
+    """Save the key, and remove the answers of the pods."""
+    annotations = secret["metadata"].get("annotations", {})
+    answers = {name: None for name in annotations if name.startswith(ANSWER_PREFIX)}
+    patch: Resource = {
+        "metadata": {"annotations": answers},
+        "data": {KEY_NAME: base64.b64encode(key).decode()},
+    }
+    update_secret(secret, patch | ({"immutable": True} if os.environ.get("IMMUTABLE") else {}))
+    print(f"saved the cluster key in the Secret {SECRET_NAME}")
+
+
+def report_blank(secret: Resource, own_challenge: str) -> list[int]:
+    """Take the next step of a blank pod, and return the numbers of the pods that must still answer."""
+    number = int(os.environ["POD_NAME"].rpartition("-")[2])
+    count = int(Path(os.environ["PODS_FILE"]).read_text())
+    annotations = secret["metadata"].get("annotations", {})
+    challenge = own_challenge if number == 0 else annotations.get(f"{ANSWER_PREFIX}0")
+    if challenge is None:
+        return [0]
+    silent = [pod for pod in range(count) if annotations.get(f"{ANSWER_PREFIX}{pod}") != challenge]
+    if number in silent:
+        silent.remove(number)
+        answer = {f"{ANSWER_PREFIX}{number}": challenge}
+        secret = update_secret(secret, {"metadata": {"annotations": answer}})
+    if number == 0 and not silent:
+        save_key(secret, os.urandom(KEY_SIZE_BYTES))
+    return silent
+
+
+def obtain_key(volumes: list[Path]) -> bytes:
+    """Return the key in the Secret, after saving one there if that is safe. Raises OSError."""
+    challenge = os.urandom(8).hex()
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    reported: list[int] = []
+    while time.monotonic() < deadline:
+        secret = read_secret(SECRET_NAME)
+        if secret and (saved := secret.get("data", {}).get(KEY_NAME)):
+            return base64.b64decode(saved)
+        stored = find_stored_key(volumes)
+        with suppress(WriteConflict):  # the next round reads the Secret again
+            secret = secret or create_secret(SECRET_NAME, {})
+            if secret.get("data", {}).get(KEY_NAME):
+                continue
+            if stored:
+                save_key(secret, stored)
+            elif (silent := report_blank(secret, challenge)) and silent != reported:
+                print(f"waiting for the pods {silent} to report blank volumes", flush=True)
+                reported = silent
+        time.sleep(PAUSE_SECONDS)
+    sys.exit(
+        f"the Secret {SECRET_NAME} has no cluster key, and the pods {reported} have not reported "
+        "blank volumes: check that they can start, and read the log of their container cluster-key"
     )
-    trusted = ssl.create_default_context(cafile=str(IDENTITY / "ca.crt"))
-    trusted.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the CAs of some clusters lack extensions
-    try:
-        with urllib.request.urlopen(request, timeout=20, context=trusted) as response:
-            return json.load(response)
-    except OSError as error:
-        sys.exit(
-            f"cannot save the cluster key in the Secret {SECRET_NAME} ({error}): let this pod "
-            "reach the Kubernetes API and get and patch that Secret, or set "
-            "clusterKey.existingSecret"
-        )
-
-
-def choose_key(directory: Path, drives: list[Path]) -> bytes:
-    """Return the key on the metadata volume, or a new key if no volume belongs to a store."""
-    file = directory / KEY_NAME
-    key = file.read_bytes() if file.exists() else b""
-    if len(key) == KEY_SIZE_BYTES:
-        return key
-    traces = [file, directory / "ostraka.json", *(drive / "ostraka.drive" for drive in drives)]
-    if any(trace.exists() for trace in traces):
-        sys.exit(
-            f"the volumes hold a store, but neither the Secret {SECRET_NAME} nor the metadata "
-            f"volume has its cluster key: put your copy into that Secret as {KEY_NAME}"
-        )
-    return os.urandom(KEY_SIZE_BYTES)
-
-
-def fill_secret(directory: Path, drives: list[Path]) -> bytes:
-    """Save a key in the Secret unless it has one, and return the key that the Secret then holds."""
-    secret = request_secret()
-    if KEY_NAME not in secret.get("data", {}):
-        secret = request_secret(
-            {
-                # Kubernetes rejects the patch if the Secret has changed since it was read.
-                "metadata": {"resourceVersion": secret["metadata"]["resourceVersion"]},
-                "data": {KEY_NAME: base64.b64encode(choose_key(directory, drives)).decode()},
-                "immutable": True,
-            }
-        )
-        print(f"saved the cluster key in the Secret {SECRET_NAME}")
-    return base64.b64decode(secret["data"][KEY_NAME])
 
 
 if __name__ == "__main__":
-    mounted, output, directory, *drives = map(Path, sys.argv[1:])
-    key = mounted.read_bytes() if mounted.exists() else fill_secret(directory, drives)
+    mounted, output, *own_volumes = map(Path, sys.argv[1:])
+    try:
+        cluster_key = mounted.read_bytes() if mounted.exists() else obtain_key(own_volumes)
+    except OSError as error:
+        sys.exit(
+            f"the Secret {SECRET_NAME} has no cluster key, and this pod cannot save one ({error}). "
+            f"If the store exists, put your copy into that Secret as {KEY_NAME}. Otherwise upgrade "
+            "the release and let this pod reach the Kubernetes API, or set clusterKey.existingSecret"
+        )
     output.touch(mode=0o600)
-    output.write_bytes(key)
+    output.write_bytes(cluster_key)

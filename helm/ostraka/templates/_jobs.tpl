@@ -1,3 +1,25 @@
+{{/* Common fields of a job's pod spec. Call with (list $ "component of the service account"). */}}
+{{- define "ostraka.jobHead" -}}
+{{- $root := index . 0 -}}
+{{- $storage := get $root.Values (include "ostraka.storage" $root) -}}
+{{- $values := deepCopy ($root.Values.jobs | default dict) -}}
+{{- $_ := set $values "tolerations" ($values.tolerations | default $storage.tolerations) -}}
+{{ include "ostraka.podHead" (list $root (index . 1) $values) }}
+restartPolicy: Never
+{{- end -}}
+
+{{/* Suffix of the name of a job that runs once per revision. Call with (list $ "name" $pod). It includes a hash
+     of the pod, because jobs are immutable, and `helm template` and Argo CD always use revision 1. */}}
+{{- define "ostraka.jobSuffix" -}}
+{{- printf "-%s-%d-%s" (index . 1) (index . 0).Release.Revision (index . 2 | sha256sum | trunc 8) -}}
+{{- end -}}
+
+{{/* Makes Argo CD finish with a resource before it applies or prunes the others. Call with (list $ wavesEarlier). */}}
+{{- define "ostraka.earlyWave" -}}
+{{- $wave := "argocd.argoproj.io/sync-wave" -}}
+{{ $wave }}: {{ sub (get ((index . 0).Values.commonAnnotations | default dict) $wave | int) (index . 1) | quote }}
+{{- end -}}
+
 {{/* Settings with which jobs reach the store: its endpoints and, with TLS, the CA certificate. */}}
 
 {{- define "ostraka.jobEnv" -}}

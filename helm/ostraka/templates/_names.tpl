@@ -68,6 +68,14 @@ annotations:
 {{- ternary "store" "gateway" (eq .Values.mode "single") -}}
 {{- end -}}
 
+{{/* The component that has the drives, and the name of its StatefulSet. */}}
+{{- define "ostraka.storage" -}}
+{{- ternary "store" "node" (eq .Values.mode "single") -}}
+{{- end -}}
+
+{{- define "ostraka.storageSet" -}}
+{{- printf "%s-%s" (include "ostraka.fullname" .) (include "ostraka.storage" .) -}}
+{{- end -}}
 
 {{/* The component that serves the console. */}}
 {{- define "ostraka.consoleComponent" -}}

@@ -168,10 +168,12 @@ readinessProbe:
 {{- end -}}
 
 {{- define "ostraka.clusterVolumes" -}}
-- name: cluster-key
-  secret:
-    secretName: {{ include "ostraka.keySecret" . }}
-    defaultMode: 288
+{{ include "ostraka.keyVolumes" (list $ false) }}
+{{ include "ostraka.connectionVolumes" . | trim }}
+{{- end -}}
+
+{{/* The volumes of "ostraka.clusterMounts" other than the cluster key. */}}
+{{- define "ostraka.connectionVolumes" -}}
 {{- if .Values.etcd.bundled }}
 - name: etcd-members
   configMap:

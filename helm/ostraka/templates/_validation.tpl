@@ -4,13 +4,13 @@
 {{- $v := .Values -}}
 {{- $width := int (add $v.scheme.data $v.scheme.parity) -}}
 {{/* Values omitted from an upgrade revert to their defaults, including names and the mode. That must not replace a running store. */}}
-{{- $own := printf "%s-%s" (include "ostraka.fullname" .) (ternary "store" "node" (eq $v.mode "single")) -}}
+{{- $own := include "ostraka.storageSet" . -}}
 {{- range dig "items" list (lookup "apps/v1" "StatefulSet" .Release.Namespace "") -}}
   {{- $labels := dig "metadata" "labels" dict . -}}
   {{- $drives := has (get $labels "app.kubernetes.io/component") (list "store" "node") -}}
   {{- $ours := and (eq (get $labels "app.kubernetes.io/instance") $.Release.Name) (hasPrefix (printf "%s-" $.Chart.Name) (get $labels "helm.sh/chart")) -}}
   {{- if and $drives $ours (ne .metadata.name $own) -}}
-    {{- fail (printf "StatefulSet %s holds data and would be replaced by %s, which is empty. Check for an omitted value such as mode or fullnameOverride; `helm upgrade --reset-then-reuse-values` keeps earlier values. To start a new, empty store, delete the existing StatefulSet first" .metadata.name $own) -}}
+    {{- fail (printf "StatefulSet %s holds data and would be replaced by %s, which is empty. Check for an omitted value such as mode or fullnameOverride; `helm upgrade --reset-then-reuse-values` keeps earlier values. To start a new, empty store, delete the existing StatefulSet and the ConfigMap %s first" .metadata.name $own (include "ostraka.modeGuard" $)) -}}
   {{- end -}}
 {{- end -}}
 {{- if eq $v.mode "single" -}}

@@ -37,8 +37,7 @@ spec:
           labels:
             {{- include "ostraka.labels" (list $ "etcd-snapshots") | nindent 12 }}
         spec:
-          {{- include "ostraka.podHead" (list $ "jobs" dict) | nindent 10 }}
-          restartPolicy: Never
+          {{- include "ostraka.jobHead" (list $ "jobs") | nindent 10 }}
           # etcd's image has no shell, so it only writes the snapshot. The other containers rotate the files.
           initContainers:
             - name: room
@@ -110,8 +109,7 @@ metadata:
   labels:
     {{- include "ostraka.labels" (list $root "etcd-snapshots") | nindent 4 }}
 spec:
-  {{- include "ostraka.podHead" (list $root "jobs" dict) | nindent 2 }}
-  restartPolicy: Never
+  {{- include "ostraka.jobHead" (list $root "jobs") | nindent 2 }}
   containers:
     - name: claim
       image: {{ include "ostraka.image" $root }}

@@ -1,12 +1,11 @@
 {{- if eq .Values.mode "cluster" }}
 {{- $pod := include "ostraka.initPod" . }}
 # Creates the first cluster map once all drives are registered, and exits if a map exists. It is not a
-# hook, because with `helm install --wait` a hook would wait for gateways that wait for the map. Its name
-# includes a hash of the pod spec: jobs are immutable, and `helm template` and Argo CD always use revision 1.
+# hook, because with `helm install --wait` a hook would wait for gateways that wait for the map.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "ostraka.metadata" (list $ "init" (printf "-init-%d-%s" .Release.Revision (sha256sum $pod | trunc 8))) | nindent 2 }}
+  {{- include "ostraka.metadata" (list $ "init" (include "ostraka.jobSuffix" (list $ "init" $pod))) | nindent 2 }}
 spec:
   backoffLimit: 10
   template:
@@ -18,8 +17,7 @@ metadata:
   labels:
     {{- include "ostraka.labels" (list $ "init") | nindent 4 }}
 spec:
-  {{- include "ostraka.podHead" (list $ "jobs" dict) | nindent 2 }}
-  restartPolicy: Never
+  {{- include "ostraka.jobHead" (list $ "jobs") | nindent 2 }}
   containers:
     - name: init
       image: {{ include "ostraka.image" . }}

@@ -2,6 +2,7 @@
 {{- $drives := int .Values.node.drives.count }}
 {{- $name := include "ostraka.fullname" . }}
 {{- $ask := eq .Values.node.zone.from "nodeLabel" }}
+{{- $savesKey := include "ostraka.savesKey" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -23,7 +24,7 @@ spec:
     spec:
       {{- include "ostraka.podHead" (list $ "node" .Values.node) | nindent 6 }}
       terminationGracePeriodSeconds: {{ .Values.node.terminationGracePeriodSeconds }}
-      {{- if or $ask .Values.node.initContainers }}
+      {{- if or $ask $savesKey .Values.node.initContainers }}
       initContainers:
         {{- if $ask }}
         - name: zone
@@ -45,6 +46,9 @@ spec:
             - {name: scripts, mountPath: /scripts, readOnly: true}
             - {name: zone, mountPath: /run/zone}
             - {name: api-token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+        {{- end }}
+        {{- if $savesKey }}
+        {{- include "ostraka.keyContainer" (list $ $drives) | nindent 8 }}
         {{- end }}
         {{- with .Values.node.initContainers }}
         {{- toYaml . | nindent 8 }}
@@ -104,6 +108,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            {{- include "ostraka.modeGuardEnv" . | nindent 12 }}
             {{- include "ostraka.clusterEnv" . | nindent 12 }}
             {{- if eq .Values.node.zone.from "podLabel" }}
             - name: ZONE
@@ -156,7 +161,8 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
       volumes:
-        {{- include "ostraka.clusterVolumes" . | nindent 8 }}
+        {{- include "ostraka.keyVolumes" (list $ true) | nindent 8 }}
+        {{- include "ostraka.connectionVolumes" . | trim | nindent 8 }}
         {{- if .Values.node.tls.enabled }}
         - name: node-tls
           secret:
@@ -169,15 +175,7 @@ spec:
         - name: scripts
           configMap:
             name: {{ $name }}-scripts
-        # Mounted in the init container only: the storage node cannot call the Kubernetes API.
-        - name: api-token
-          projected:
-            sources:
-              - serviceAccountToken: {path: token, expirationSeconds: 600}
-              - configMap:
-                  name: kube-root-ca.crt
-                  items:
-                    - {key: ca.crt, path: ca.crt}
+        {{- include "ostraka.tokenVolume" "api-token" | nindent 8 }}
         {{- end }}
         {{- with .Values.node.extraVolumes }}
         {{- toYaml . | nindent 8 }}

@@ -53,29 +53,3 @@ subjects:
     namespace: {{ .Release.Namespace }}
 {{- end }}
 {{- end }}
-{{- if include "ostraka.savesKey" . }}
----
-# Lets the store's init container save the cluster key.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  {{- include "ostraka.metadata" (list $ "store" "-cluster-key") | nindent 2 }}
-rules:
-  - apiGroups: [""]
-    resources: [secrets]
-    resourceNames: [{{ include "ostraka.keySecret" . | quote }}]
-    verbs: [get, patch]
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  {{- include "ostraka.metadata" (list $ "store" "-cluster-key") | nindent 2 }}
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: {{ include "ostraka.fullname" . }}-cluster-key
-subjects:
-  - kind: ServiceAccount
-    name: {{ include "ostraka.serviceAccount" (list $ "store") }}
-    namespace: {{ .Release.Namespace }}
-{{- end }}

@@ -24,34 +24,7 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
         {{- if $savesKey }}
-        - name: cluster-key
-          image: {{ include "ostraka.image" . }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [python, /scripts/cluster_key.py]
-          args:
-            - /etc/ostraka/saved-key/cluster.key
-            - /etc/ostraka/key/cluster.key
-            - /var/lib/ostraka
-            {{- range $number := until $drives }}
-            - /drives/{{ add $number 1 }}
-            {{- end }}
-          env:
-            - {name: NAMESPACE, value: {{ .Release.Namespace | quote }}}
-            - {name: SECRET_NAME, value: {{ include "ostraka.keySecret" . | quote }}}
-          resources:
-            requests: {cpu: 10m, memory: 32Mi}
-            limits: {memory: 128Mi}
-          securityContext:
-            {{- include "ostraka.containerSecurity" . | nindent 12 }}
-          volumeMounts:
-            - {name: key-script, mountPath: /scripts, readOnly: true}
-            - {name: key-token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
-            - {name: saved-key, mountPath: /etc/ostraka/saved-key, readOnly: true}
-            - {name: cluster-key, mountPath: /etc/ostraka/key}
-            - {name: metadata, mountPath: /var/lib/ostraka, readOnly: true}
-            {{- range $number := until $drives }}
-            - {name: drive{{ add $number 1 }}, mountPath: /drives/{{ add $number 1 }}, readOnly: true}
-            {{- end }}
+        {{- include "ostraka.keyContainer" (list $ $drives) | nindent 8 }}
         {{- end }}
       {{- end }}
       containers:
@@ -89,6 +62,7 @@ spec:
             {{- end }}
           env:
             {{- include "ostraka.rootEnv" . | nindent 12 }}
+            {{- include "ostraka.modeGuardEnv" . | nindent 12 }}
             - {name: OSTRAKA_CLUSTER_KEY_FILE, value: /etc/ostraka/key/cluster.key}
             {{- with .Values.store.extraEnv }}
             {{- toYaml . | nindent 12 }}
@@ -129,27 +103,7 @@ spec:
       volumes:
         - name: tmp
           emptyDir: {}
-        - name: {{ ternary "saved-key" "cluster-key" (not (empty $savesKey)) }}
-          secret:
-            secretName: {{ include "ostraka.keySecret" . }}
-            defaultMode: 288
-        {{- if $savesKey }}
-        # A mounted Secret shows a change up to a minute late, so the init container hands the key over.
-        - name: cluster-key
-          emptyDir: {medium: Memory, sizeLimit: 1Mi}
-        - name: key-script
-          configMap:
-            name: {{ include "ostraka.fullname" . }}-scripts
-        # Mounted in the init container only: the store cannot call the Kubernetes API.
-        - name: key-token
-          projected:
-            sources:
-              - serviceAccountToken: {path: token, expirationSeconds: 600}
-              - configMap:
-                  name: kube-root-ca.crt
-                  items:
-                    - {key: ca.crt, path: ca.crt}
-        {{- end }}
+        {{- include "ostraka.keyVolumes" (list $ true) | nindent 8 }}
         {{- if and .Values.console.enabled .Values.console.signInSecret }}
         - name: sign-in
           secret:
@@ -189,11 +143,6 @@ spec:
             storage: {{ $.Values.store.drives.size }}
     {{- end }}
 {{- end }}
-
-{{/* Non-empty if the store's pod fills the chart's Secret with the cluster key. */}}
-{{- define "ostraka.savesKey" -}}
-{{- if and (eq .Values.mode "single") (not .Values.clusterKey.existingSecret) }}true{{ end -}}
-{{- end -}}
 
 {{/* Kubernetes does not replace a StatefulSet's pod that never became ready, even after the cause is fixed. */}}
 {{- define "ostraka.stuckStore" -}}

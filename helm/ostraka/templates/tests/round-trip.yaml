@@ -1,11 +1,16 @@
 {{- if .Values.tests.enabled }}
+{{- $spec := include "ostraka.testPod" . }}
+# `kubectl apply` cannot change a pod, so the name changes with its spec.
 apiVersion: v1
 kind: Pod
 metadata:
-  {{- include "ostraka.metadata" (list $ "jobs" "-test" (include "ostraka.hook" "test" | fromYaml)) | nindent 2 }}
+  {{- include "ostraka.metadata" (list $ "jobs" (printf "-test-%s" (sha256sum $spec | trunc 8)) (include "ostraka.hook" "test" | fromYaml)) | nindent 2 }}
+{{ $spec }}
+{{- end }}
+
+{{- define "ostraka.testPod" -}}
 spec:
-  {{- include "ostraka.podHead" (list $ "jobs" dict) | nindent 2 }}
-  restartPolicy: Never
+  {{- include "ostraka.jobHead" (list $ "jobs") | nindent 2 }}
   containers:
     - name: round-trip
       image: {{ include "ostraka.image" . }}
@@ -30,4 +35,4 @@ spec:
     - name: tmp
       emptyDir: {}
     {{- include "ostraka.jobVolumes" . | nindent 4 }}
-{{- end }}
+{{- end -}}
