@@ -369,8 +369,12 @@ gateway:
 
 # In mode `cluster`, the storage nodes and their drives.
 node:
-  # Number of storage nodes. With the default `node.spread`, each needs its own machine.
+  # Number of storage nodes. Each should have its own machine.
   replicas: 6
+  # Number of machines for the storage nodes. While fewer exist, a pod waits instead of sharing a
+  # machine. If null, Helm counts the machines. `helm template` and Argo CD cannot, and use the
+  # fewest that survive the loss of one, so with them set this (to 1 to allow any number).
+  machines: null
   drives:
     # Number of drives per storage node, each with its own volume.
     count: 2
@@ -499,6 +503,9 @@ etcd:
   # Number of members: 1, 3 or 5. Additional members join the running cluster. Before you lower the
   # number, remove the members from etcd (see `ops/docs/kubernetes.md`).
   replicas: 3
+  # Number of machines for the members, like `node.machines`. If null, `helm template` and Argo CD
+  # use 3.
+  machines: null
   # Maximum size of the database in bytes. etcd recommends at most 8 GiB. The alert
   # OstrakaEtcdHeadroom compares the size with this quota.
   quotaBytes: 8589934592

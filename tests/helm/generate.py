@@ -99,6 +99,8 @@ RULES: dict[str, dict[str, Any]] = {
     "node.drives.count": {"minimum": 1, "maximum": 64},
     "node.port": {"minimum": 1, "maximum": 65535},
     "node.maxUnavailable": {"type": ["integer", "null"], "minimum": 0},
+    "node.machines": {"type": ["integer", "null"], "minimum": 1},
+    "etcd.machines": {"type": ["integer", "null"], "minimum": 1},
     "node.zone.from": {"enum": ["nodeLabel", "podLabel", "fixed"]},
     "keeper.replicas": {"minimum": 1},
     "etcd.replicas": {"enum": [1, 3, 5]},

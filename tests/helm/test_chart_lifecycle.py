@@ -187,3 +187,15 @@ def test_common_labels_and_annotations_are_on_every_resource(rendered: dict[str,
     for manifest in manifests_of(rendered, "common"):
         assert values["commonLabels"].items() <= manifest["metadata"]["labels"].items()
         assert values["commonAnnotations"].items() <= manifest["metadata"]["annotations"].items()
+
+
+def test_pods_wait_for_a_machine_instead_of_sharing_one(rendered: dict[str, Any]) -> None:
+    """Without a view of the cluster, they wait for as many machines as survive the loss of one."""
+    for name, called, machines in (
+        ("cluster", "pots-ostraka-node", 3),
+        ("cluster", "pots-ostraka-etcd", 3),
+        ("cluster-small", "jar-node", None),
+    ):
+        pod = pod_of(named_manifest(rendered, name, "StatefulSet", called))
+        host = pod["topologySpreadConstraints"][0]
+        assert (host.get("minDomains"), host["nodeTaintsPolicy"]) == (machines, "Honor")

@@ -29,10 +29,10 @@ class Running(http.server.BaseHTTPRequestHandler):
         "/api/v1": {
             "groupVersion": "v1",
             "resources": [
-                {"name": name, "kind": kind, "namespaced": True, "verbs": ["get"]}
+                {"name": name, "kind": kind, "namespaced": name != "nodes", "verbs": ["get"]}
                 for name, kind in (
                     ("secrets", "Secret"), ("persistentvolumeclaims", "PersistentVolumeClaim"),
-                    ("pods", "Pod"),
+                    ("pods", "Pod"), ("nodes", "Node"),
                 )
             ],
         },
@@ -113,6 +113,29 @@ class Running(http.server.BaseHTTPRequestHandler):
                 (f"{release}-cluster-key", ("cluster.key",), kept),
                 (f"{release}-console", ("session.key",), OF_HELM if release == "old" else kept),
             )
+        },
+        "/api/v1/nodes": {
+            "kind": "NodeList", "apiVersion": "v1",
+            "items": [
+                {"kind": "Node", "metadata": {"labels": {"pool": pool}}, "spec": {"taints": taints}}
+                for pool, taints in (
+                    *[("a", [])] * 3, ("b", []), ("b", [{"key": "control", "effect": "NoSchedule"}]),
+                )
+            ],
+        },
+        **{
+            f"/apis/apps/v1/namespaces/clay/statefulsets/{name}-node": {
+                "kind": "StatefulSet", "apiVersion": "apps/v1", "metadata": {"name": f"{name}-node"},
+                "spec": {"replicas": 3, "template": {"spec": {"topologySpreadConstraints": [spread]}}},
+            }
+            for name, spread in (("crowded", {"maxSkew": 1}), ("waiting", {"minDomains": 3}))
+        },
+        **{
+            f"/api/v1/namespaces/clay/pods/{name}-node-{number}": {
+                "kind": "Pod", "apiVersion": "v1", "spec": {"nodeName": machine},
+            }
+            for name, machines in (("crowded", "aab"), ("waiting", ("a", "b", "")))
+            for number, machine in enumerate(machines)
         },
         f"{NAMES}/deployments/pots-ostraka-gateway": {
             "kind": "Deployment", "apiVersion": "apps/v1", "spec": {"replicas": 5},
@@ -260,3 +283,23 @@ def test_secrets_of_older_charts_stay_listed_only_where_helm_needs_that() -> Non
     assert helm3 == {f"old-{name}": {"b2xk"} for name in ("root", "cluster-key", "console")}
     assert helm4 == {"old-console": {"b2xk"}}, "Helm would delete it, because it is not marked"
     assert generated == {}
+
+
+def test_pods_wait_only_for_machines_that_the_cluster_has_had() -> None:
+    show = [
+        '{{ fail (printf "<%s>" (include "ostraka.minDomains" (list $ "node" .Values.node))) }}'
+    ]
+    cases: Any = (
+        ("fresh", {}, "<4>"),
+        ("fresh", {"tolerations": [{"key": "control", "operator": "Exists"}]}, "<5>"),
+        ("fresh", {"nodeSelector": {"pool": "b"}}, "<>"),
+        ("fresh", {"replicas": 3}, "<3>"),
+        ("crowded", {}, "<2>"),
+        ("waiting", {}, "<3>"),
+        ("waiting", {"machines": 2}, "<2>"),
+    )
+    messages = helm_messages(
+        *({"fullnameOverride": name, "node": node, "extraObjects": show} for name, node, _ in cases)
+    )
+    for case, message in zip(cases, messages, strict=True):
+        assert message.endswith(case[2]), (case, message)

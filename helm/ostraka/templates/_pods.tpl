@@ -34,20 +34,8 @@ affinity:
 {{- with $values.priorityClassName }}
 priorityClassName: {{ . }}
 {{- end }}
-{{- with $values.spread }}
-topologySpreadConstraints:
-  - maxSkew: 1
-    topologyKey: kubernetes.io/hostname
-    whenUnsatisfiable: {{ .host }}
-    labelSelector:
-      matchLabels:
-        {{- include "ostraka.selector" $ | nindent 8 }}
-  - maxSkew: 1
-    topologyKey: topology.kubernetes.io/zone
-    whenUnsatisfiable: {{ .zone }}
-    labelSelector:
-      matchLabels:
-        {{- include "ostraka.selector" $ | nindent 8 }}
+{{- if $values.spread }}
+{{ include "ostraka.spread" . }}
 {{- end }}
 {{- end -}}
 
@@ -306,13 +294,17 @@ readinessProbe:
 {{- end }}
 {{- end -}}
 
-{{/* Number of storage nodes that voluntary disruptions may stop at once. It leaves room for one unplanned
-     failure if m allows that, and is zero if a node holds more than m shards of an object. */}}
-{{- define "ostraka.maxUnavailableNodes" -}}
+{{/* Number of storage nodes that may be offline. It is zero if a node holds more than m shards of an object. */}}
+{{- define "ostraka.toleratedNodes" -}}
 {{- $width := add .Values.scheme.data .Values.scheme.parity -}}
 {{- $nodes := int .Values.node.replicas -}}
-{{- $shardsPerNode := div (sub (add $width $nodes) 1) $nodes -}}
-{{- $tolerated := div .Values.scheme.parity $shardsPerNode -}}
+{{- div .Values.scheme.parity (div (sub (add $width $nodes) 1) $nodes) -}}
+{{- end -}}
+
+{{/* Number of storage nodes that voluntary disruptions may stop at once. It leaves room for one unplanned
+     failure if m allows that. */}}
+{{- define "ostraka.maxUnavailableNodes" -}}
+{{- $tolerated := include "ostraka.toleratedNodes" . -}}
 {{- if ne .Values.node.maxUnavailable nil -}}
 {{ .Values.node.maxUnavailable }}
 {{- else if gt (int $tolerated) 1 -}}

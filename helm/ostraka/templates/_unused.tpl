@@ -18,6 +18,12 @@ gateway.autoscaling.enabled is on: [gateway.replicas]
 gateway.autoscaling.enabled is off: [gateway.autoscaling]
 {{- end }}
 node.zone.from is {{ $v.node.zone.from }}: [node.zone.{{ ternary "label" "value" (eq $v.node.zone.from "fixed") }}]
+{{- if ne $v.node.spread.host "DoNotSchedule" }}
+node.spread.host is ScheduleAnyway: [node.machines]
+{{- end }}
+{{- if and $v.etcd.bundled (ne $v.etcd.spread.host "DoNotSchedule") }}
+etcd.spread.host is ScheduleAnyway: [etcd.machines]
+{{- end }}
 {{- if not $v.node.tls.enabled }}
 node.tls.enabled is off: [node.tls, postgresql.writer.tlsSecret]
 {{- end }}
@@ -33,7 +39,7 @@ etcd.tls.enabled is off: [etcd.tls]
 etcd.bundled is off:
   [etcd.replicas, etcd.quotaBytes, etcd.compactionRetention, etcd.size, etcd.storageClass, etcd.spread,
    etcd.resources, etcd.nodeSelector, etcd.tolerations, etcd.affinity, etcd.priorityClassName,
-   etcd.podAnnotations, etcd.podLabels, etcd.tls]
+   etcd.podAnnotations, etcd.podLabels, etcd.tls, etcd.machines]
 {{- end }}
 {{- if not $v.etcd.snapshots.enabled }}
 etcd.snapshots.enabled is off: [etcd.snapshots{{ if not $v.etcd.bundled }}, etcd.image{{ end }}]

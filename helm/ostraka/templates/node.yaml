@@ -77,8 +77,7 @@ spec:
             # Kubernetes may stop a pod while another is restarting. The last 30 s are for closing.
             - --stop-wait
             - {{ max 0 (sub .Values.node.terminationGracePeriodSeconds (add .Values.node.preStopSleepSeconds 30)) | quote }}
-            # Use the pod's name because it stays the same when the pod moves. With DoNotSchedule
-            # spreading, there is one pod per machine.
+            # Use the pod's name because it stays the same when the pod moves.
             - --host-label
             - $(POD_NAME)
             # Gateways may run on the same machine, but cannot see the drives' mounts.
