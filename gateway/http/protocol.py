@@ -18,6 +18,7 @@ from gateway.http.body import RequestBody
 from gateway.http.deadlines import ProgressDeadline
 from gateway.http.error_responses import ErrorResponse, InvalidHttpError
 from gateway.http.message import HttpRequest
+from gateway.http.proxied_connections import ip_address_of
 from gateway.http.proxy_protocol import NO_HEADER, ProxyHeader
 from gateway.http.request_head import END_OF_HEAD, RequestHead, is_invalid_head_prefix
 from gateway.http.response_head import UnsafeHeaderError, encode_head, has_body
@@ -136,8 +137,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         tls_version = "" if tls is None else (tls.version() or "").removeprefix("TLSv")
         self._writer = ResponseWriter(transport, self._loop, self._worker.admission)
         self._writer.set_buffer_limits(secure=self._secure)
-        peer = transport.get_extra_info("peername")
-        remote = peer[0] if isinstance(peer, tuple) else ""
+        remote = ip_address_of(transport.get_extra_info("peername"))
         self._client = ClientInfo(remote, self._secure, tls_version)
         worker = self._worker
         if worker.proxies is not None:

@@ -15,8 +15,13 @@ _HEADER_POLL_INTERVAL_SECONDS: Final = 0.01
 
 def peer_ip_address(connection: socket.socket) -> str:
     """Return the peer's IP address, or "" for a Unix socket. Raise OSError if disconnected."""
-    peer = connection.getpeername()
-    return str(peer[0]) if isinstance(peer, tuple) else ""
+    return ip_address_of(connection.getpeername())
+
+
+def ip_address_of(peer: object) -> str:
+    """Return the IP address in a socket address. An IPv4 client of an IPv6 socket gets its IPv4 form."""
+    address = str(peer[0]) if isinstance(peer, tuple) else ""
+    return address.removeprefix("::ffff:") if "." in address else address
 
 
 async def receive_proxy_header(connection: socket.socket) -> ProxyHeader:

@@ -98,6 +98,9 @@ service:
   loadBalancerSourceRanges: []
   # External traffic policy. `Local` preserves client addresses for the access log.
   externalTrafficPolicy: Cluster
+  # IP family policy of the services for S3, websites and the console, such as `PreferDualStack`. If
+  # empty, they have only the cluster's primary family.
+  ipFamilyPolicy: ""
 
 ingress:
   # Route S3 through an Ingress. Its controller must not buffer bodies or limit their size.

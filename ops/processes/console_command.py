@@ -8,6 +8,7 @@ from pathlib import Path
 from ops.admin.api.server import AdminPortServer
 from ops.config.errors import ConfigError, build_listen_error
 from ops.config.gateway import local_client_url
+from ops.config.ip_families import listens_on_both_families
 from ops.config.process_settings import ProcessSettings
 from ops.config.sign_in_settings import SignInSettings
 from ops.console.app import Console
@@ -34,9 +35,11 @@ def run_console_command(
     key = SystemRandomness().token(KEY_SIZE_BYTES)
     if session_key_file is not None:
         key = _read_session_key(session_key_file)
-    family = socket.AF_INET6 if ":" in bind else socket.AF_INET
+    is_dual_stack = listens_on_both_families(bind)
+    host = "::" if is_dual_stack else bind
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        listener = socket.create_server((bind, port), family=family)
+        listener = socket.create_server((host, port), family=family, dualstack_ipv6=is_dual_stack)
     except OSError as error:
         raise build_listen_error(bind, port, "--port", error) from error
     address = local_client_url(bind, listener.getsockname()[1], secure=bool(certificate[0]))

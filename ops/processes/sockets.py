@@ -9,6 +9,7 @@ import msgspec
 from gateway.http.connection_balancing import create_shared_connection_counts
 from ops.config.errors import ConfigError, build_listen_error
 from ops.config.gateway import GatewayConfig
+from ops.config.ip_families import listens_on_both_families
 from ops.config.process_settings import ProcessSettings
 from ops.processes.roles import build_child_for_role
 from ops.processes.supervisor import ChildProcessSpec
@@ -139,9 +140,14 @@ def listening_sockets(host: str, port: int, count: int) -> list[socket.socket]:
 
 
 def _bind(host: str, port: int, *, reuse_port: bool) -> socket.socket:
+    is_dual_stack = listens_on_both_families(host)
+    if is_dual_stack:
+        host = "::"
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     listener = socket.socket(family, socket.SOCK_STREAM)
     try:
+        if is_dual_stack:
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if reuse_port:
             try_share_port(listener)

@@ -6,6 +6,7 @@ from ops.cli.main import command_tree
 from ops.cli.usage.help import VALUE_FORMATS, default_text, describe_parameter, examples_of
 from ops.cli.usage.tree import Command, Parameter
 from ops.config.environment import (
+    ADDRESSES,
     CANARY_SECONDS,
     ETCD_SERVER_NAME,
     HUNG_SECONDS,
@@ -57,6 +58,10 @@ def describe_environment_variables() -> dict[str, str]:
         HUNG_SECONDS: "Seconds after which a supervisor restarts a hung process (5 to"
         " 3600; default 30). Storage processes and nodes get twice as long.",
     }
+    descriptions[ADDRESSES] = (
+        "IP addresses of the Kubernetes pod, separated by commas. If one is an IPv6 address, ports "
+        "on 0.0.0.0 also accept IPv6."
+    )
     descriptions[ETCD_SERVER_NAME] = (
         "Host name for which the certificate of every etcd member must be valid (default: the host "
         "in the member's URL)."

@@ -63,6 +63,7 @@ RULES: dict[str, dict[str, Any]] = {
     "tls.certManager.dnsNames": {"items": {"type": "string", "pattern": HOST}},
     "tls.certManager.issuerRef.kind": {"enum": ["Issuer", "ClusterIssuer"]},
     "service.externalTrafficPolicy": {"enum": ["Cluster", "Local"]},
+    "service.ipFamilyPolicy": {"enum": ["", "SingleStack", "PreferDualStack", "RequireDualStack"]},
     "service.loadBalancerSourceRanges": {"items": {"type": "string"}},
     **{f"{service}.{name}": rule for service in ("service", "websites.service", "console.service")
        for name, rule in SERVICE.items()},

@@ -537,7 +537,7 @@ def test_a_console_of_its_own_holds_no_key_of_the_store(rendered: dict[str, Any]
     secrets = {volume["secret"]["secretName"] for volume in pod["volumes"]}
     assert secrets == {"pots-ostraka-console", "pots-ostraka-tls"}
     (container,) = pod["containers"]
-    assert [entry["name"] for entry in container["env"]] == ["SSL_CERT_FILE"]
+    assert [entry["name"] for entry in container["env"]] == ["POD_ADDRESSES", "SSL_CERT_FILE"]
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         probed = {"path": "/health/live", "port": "console", "scheme": "HTTPS"}
         assert container[probe]["httpGet"] == probed

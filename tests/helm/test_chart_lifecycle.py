@@ -199,3 +199,18 @@ def test_pods_wait_for_a_machine_instead_of_sharing_one(rendered: dict[str, Any]
         pod = pod_of(named_manifest(rendered, name, "StatefulSet", called))
         host = pod["topologySpreadConstraints"][0]
         assert (host.get("minDomains"), host["nodeTaintsPolicy"]) == (machines, "Honor")
+
+
+def test_every_listener_learns_the_addresses_of_its_pod(rendered: dict[str, Any]) -> None:
+    """Otherwise it would not accept IPv6."""
+    told = {"name": "POD_ADDRESSES", "valueFrom": {"fieldRef": {"fieldPath": "status.podIPs"}}}
+    listeners = [
+        container
+        for name in ("single", "cluster-full")
+        for manifest in manifests_of(rendered, name)
+        if manifest["kind"] in ("Deployment", "StatefulSet")
+        for container in pod_of(manifest)["containers"]
+        if "0.0.0.0" in container.get("args", [])
+    ]
+    assert len(listeners) >= 5
+    assert all(told in container["env"] for container in listeners)

@@ -20,6 +20,7 @@ import ipaddress
 import json
 import os
 import signal
+import socket
 import ssl
 import sys
 import threading
@@ -142,11 +143,25 @@ class EmptyPodHandler(http.server.BaseHTTPRequestHandler):
         """Suppress the request log."""
 
 
+class DualStackServer(http.server.ThreadingHTTPServer):
+    """Accepts IPv4 and IPv6, as etcd does when it listens on 0.0.0.0."""
+
+    address_family = socket.AF_INET6
+
+    def server_bind(self) -> None:
+        """Bind to both families, whatever the system's default is."""
+        self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        super().server_bind()
+
+
 @contextmanager
 def advertise_empty() -> Iterator[None]:
     """Report to other pods that this pod has no data, for the duration of the context."""
     listen = urlsplit(CONFIG["listen-peer-urls"])
-    server = http.server.ThreadingHTTPServer((listen.hostname, listen.port), EmptyPodHandler)
+    if listen.hostname == "0.0.0.0" and socket.has_dualstack_ipv6():
+        server: http.server.HTTPServer = DualStackServer(("::", listen.port), EmptyPodHandler)
+    else:
+        server = http.server.ThreadingHTTPServer((listen.hostname, listen.port), EmptyPodHandler)
     context = create_tls_context(ssl.Purpose.CLIENT_AUTH)
     if context:
         server.socket = context.wrap_socket(

@@ -70,6 +70,12 @@ annotations:
 {{- end }}
 {{- end -}}
 
+{{/* Makes the ports on 0.0.0.0 accept IPv6 too, if the pod has such an address. */}}
+{{- define "ostraka.addressEnv" -}}
+- name: POD_ADDRESSES
+  valueFrom: {fieldRef: {fieldPath: status.podIPs}}
+{{- end -}}
+
 {{- define "ostraka.rootEnv" -}}
 - name: OSTRAKA_ROOT_ACCESS_KEY
   valueFrom:

@@ -48,11 +48,12 @@ spec:
             {{- range .Values.console.extraArgs }}
             - {{ . | quote }}
             {{- end }}
-          {{- if .Values.tls.enabled }}
           env:
+            {{- include "ostraka.addressEnv" . | nindent 12 }}
+            {{- if .Values.tls.enabled }}
             # Trusted in addition to the public CAs. The secret does not have to contain ca.crt.
             - {name: SSL_CERT_FILE, value: /etc/ostraka/tls/ca.crt}
-          {{- end }}
+            {{- end }}
           ports:
             - {name: console, containerPort: 9002}
           # The console is stateless, so it is ready as soon as it responds.

@@ -55,6 +55,7 @@ spec:
             - {{ . | quote }}
             {{- end }}
           env:
+            {{- include "ostraka.addressEnv" . | nindent 12 }}
             {{- include "ostraka.rootEnv" . | nindent 12 }}
             {{- include "ostraka.clusterEnv" . | nindent 12 }}
             {{- if $database.existingSecret }}

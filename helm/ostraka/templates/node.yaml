@@ -103,6 +103,7 @@ spec:
             - {{ . | quote }}
             {{- end }}
           env:
+            {{- include "ostraka.addressEnv" . | nindent 12 }}
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_IP

@@ -6,6 +6,9 @@ metadata:
   {{- include "ostraka.metadata" (list $ $front "" .Values.service.annotations) | nindent 2 }}
 spec:
   type: {{ .Values.service.type }}
+  {{- with .Values.service.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
   {{- if ne .Values.service.type "ClusterIP" }}
   externalTrafficPolicy: {{ .Values.service.externalTrafficPolicy }}
   {{- end }}
@@ -31,6 +34,9 @@ metadata:
   {{- include "ostraka.metadata" (list $ $front "-websites" .Values.websites.service.annotations) | nindent 2 }}
 spec:
   type: {{ .Values.websites.service.type }}
+  {{- with .Values.service.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
   {{- if ne .Values.websites.service.type "ClusterIP" }}
   externalTrafficPolicy: {{ .Values.service.externalTrafficPolicy }}
   {{- end }}
@@ -53,6 +59,9 @@ metadata:
   {{- include "ostraka.metadata" (list $ (include "ostraka.consoleComponent" .) "-console" .Values.console.service.annotations) | nindent 2 }}
 spec:
   type: {{ .Values.console.service.type }}
+  {{- with .Values.service.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
   {{- if ne .Values.console.service.type "ClusterIP" }}
   externalTrafficPolicy: {{ .Values.service.externalTrafficPolicy }}
   {{- end }}

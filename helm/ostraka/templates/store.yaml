@@ -61,6 +61,7 @@ spec:
             - {{ . | quote }}
             {{- end }}
           env:
+            {{- include "ostraka.addressEnv" . | nindent 12 }}
             {{- include "ostraka.rootEnv" . | nindent 12 }}
             {{- include "ostraka.modeGuardEnv" . | nindent 12 }}
             - {name: OSTRAKA_CLUSTER_KEY_FILE, value: /etc/ostraka/key/cluster.key}

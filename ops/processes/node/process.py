@@ -15,6 +15,7 @@ from ops.admin.api.app import build_health_app
 from ops.admin.api.server import AdminPortServer
 from ops.config.errors import ConfigError
 from ops.config.gateway import require_certificate_with_key
+from ops.config.ip_families import choose_rpc_host
 from ops.config.mistyped_paths import expand_ranges
 from ops.config.process_settings import ClusterSettings
 from ops.config.serve import DRIVES_MAX
@@ -209,7 +210,7 @@ async def _listen(server: RpcServer, options: NodeOptions) -> int:
     plain_verbs = PLAIN_VERBS if options.plain_shard_transfers else ()
     try:
         return await server.listen_tcp(
-            options.listen_host, options.listen_port, key, options.tls, plain_verbs
+            choose_rpc_host(options.listen_host), options.listen_port, key, options.tls, plain_verbs
         )
     except OSError as error:
         where = format_address(options.listen_host, options.listen_port)

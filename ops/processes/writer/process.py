@@ -10,6 +10,7 @@ import msgspec
 
 from ops.admin.records_move.etcd_marks import maintain_etcd_after_move
 from ops.admin.records_move.takeover import take_over_records
+from ops.config.ip_families import choose_rpc_host
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
 from ops.keeper.writer_reports import WriterReport, writer_report_key
@@ -194,7 +195,9 @@ class WriterProcess:
         settings, key = self._settings, ClusterKey(self._cluster.cluster_key)
         listen_host, host = await asyncio.to_thread(settings.find_hosts, self._cluster.etcd)
         try:
-            port = await server.listen_tcp(listen_host, settings.listen_port, key, settings.tls)
+            port = await server.listen_tcp(
+                choose_rpc_host(listen_host), settings.listen_port, key, settings.tls
+            )
         except OSError as error:
             where = format_address(listen_host, settings.listen_port)
             raise OperationFailed(f"cannot listen on {where}: {error.strerror}") from error
