@@ -274,6 +274,9 @@ cosi:
 store:
   # Number of gateway worker processes. If null, there is one per core of the machine.
   workers: 2
+  # Disruption budget of the pod. With 0, a drain of its machine waits for you, which fails the
+  # automatic upgrades of managed node pools. With 1, the store is down while the pod moves.
+  maxUnavailable: 0
   metadata:
     # Size of the metadata volume. If this volume is lost, the store restores it from the drives.
     size: 10Gi
@@ -383,7 +386,8 @@ node:
     count: 2
     # Size of each drive's volume.
     size: 100Gi
-    # Storage class of the drives, preferably local disks. If empty, the default class is used.
+    # Storage class of the drives. If empty, the default class is used. Local disks are fastest, but
+    # do not use them in a managed node pool: its upgrades erase one machine after the other.
     storageClass: ""
   # Port on which gateways, keepers and other nodes reach a storage node.
   port: 9100
@@ -677,7 +681,7 @@ serviceAccount:
   annotations: {}
 
 podSecurity:
-  # User ID of every container.
+  # User ID of every container. On OpenShift, which assigns the IDs, set all three to null.
   runAsUser: 10001
   # Group ID of every container.
   runAsGroup: 10001

@@ -18,6 +18,7 @@ SETS = {
         "node": {"tolerations": [{"operator": "Exists"}]},
         "jobs": {"nodeSelector": {"pool": "jobs"}},
     },
+    "openshift": {"podSecurity": dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup"))},
     "one-member": {**CLUSTER, "etcd": {"replicas": 1}},
     "unscraped": {"monitoring": {"scrapeAnnotations": False}},
     "common": ACCEPTED["cluster-full"] | {"node": {}, "extraObjects": []},
@@ -214,3 +215,17 @@ def test_every_listener_learns_the_addresses_of_its_pod(rendered: dict[str, Any]
     ]
     assert len(listeners) >= 5
     assert all(told in container["env"] for container in listeners)
+
+
+def test_broken_pods_block_a_drain_only_if_they_hold_data(rendered: dict[str, Any]) -> None:
+    evictable = {
+        budget["metadata"]["name"].removeprefix("pots-ostraka-")
+        for budget in manifests_of(rendered, "cluster", "PodDisruptionBudget")
+        if budget["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
+    }
+    assert evictable == {"gateway", "keeper"}
+
+
+def test_the_platform_may_choose_the_user(rendered: dict[str, Any]) -> None:
+    pod = pod_of(named_manifest(rendered, "openshift", "StatefulSet", "pots-ostraka-store"))
+    assert set(pod["securityContext"]) == {"runAsNonRoot", "fsGroupChangePolicy", "seccompProfile"}

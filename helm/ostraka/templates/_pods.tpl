@@ -13,9 +13,11 @@ imagePullSecrets:
 {{- end }}
 securityContext:
   runAsNonRoot: true
-  runAsUser: {{ $root.Values.podSecurity.runAsUser }}
-  runAsGroup: {{ $root.Values.podSecurity.runAsGroup }}
-  fsGroup: {{ $root.Values.podSecurity.fsGroup }}
+  {{- range $field := list "runAsUser" "runAsGroup" "fsGroup" }}
+  {{- with get $root.Values.podSecurity $field }}
+  {{ $field }}: {{ int64 . }}
+  {{- end }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault

@@ -1,11 +1,12 @@
 {{- if eq .Values.mode "single" }}
-# Evicting the only pod would stop the store, so draining its machine waits for an operator.
+# Evicting the only pod would stop the store, so by default a drain waits for an operator.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   {{- include "ostraka.metadata" (list $ "store" "-store") | nindent 2 }}
 spec:
-  maxUnavailable: 0
+  maxUnavailable: {{ .Values.store.maxUnavailable | default 0 }}
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       {{- include "ostraka.selector" (list $ "store") | nindent 6 }}
@@ -17,6 +18,8 @@ metadata:
   {{- include "ostraka.metadata" (list $ "node" "-node") | nindent 2 }}
 spec:
   maxUnavailable: {{ include "ostraka.maxUnavailableNodes" . }}
+  # An unready node may still serve shards that the cluster needs.
+  unhealthyPodEvictionPolicy: IfHealthyBudget
   selector:
     matchLabels:
       {{- include "ostraka.selector" (list $ "node") | nindent 6 }}
@@ -27,6 +30,7 @@ metadata:
   {{- include "ostraka.metadata" (list $ "gateway" "-gateway") | nindent 2 }}
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       {{- include "ostraka.selector" (list $ "gateway") | nindent 6 }}
@@ -37,6 +41,7 @@ metadata:
   {{- include "ostraka.metadata" (list $ "keeper" "-keeper") | nindent 2 }}
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       {{- include "ostraka.selector" (list $ "keeper") | nindent 6 }}
@@ -49,6 +54,8 @@ metadata:
 spec:
   # Always leave a quorum.
   maxUnavailable: {{ div (sub (int .Values.etcd.replicas) 1) 2 }}
+  # An unready member may still vote.
+  unhealthyPodEvictionPolicy: IfHealthyBudget
   selector:
     matchLabels:
       {{- include "ostraka.selector" (list $ "etcd") | nindent 6 }}
