@@ -319,13 +319,10 @@ def test_only_hook_jobs_are_deleted_automatically(rendered: dict[str, Any]) -> N
             assert ("ttlSecondsAfterFinished" in job["spec"]) == is_hook, job["metadata"]["name"]
 
 
-def test_etcd_snapshot_job_frees_space_and_stores_the_snapshot(rendered: dict[str, Any]) -> None:
+def test_etcd_snapshot_job_may_ask_every_member(rendered: dict[str, Any]) -> None:
     pod = pod_of(named_manifest(rendered, "cluster", "CronJob", "pots-ostraka-etcd-snapshots"))
-    room, save = pod["initContainers"]
-    (file,) = pod["containers"]
-    assert room["args"] == ["/snapshots"]
-    assert save["args"][-1] == "/snapshots/new.db"
-    assert file["args"] == ["/snapshots", "48"]
+    members = [f"http://pots-ostraka-etcd-{n}.pots-ostraka-etcd.clay.svc:2379" for n in range(3)]
+    assert pod["containers"][0]["args"] == ["/snapshots", "48", *members]
 
 
 def test_probes_use_tls_when_tls_is_enabled(rendered: dict[str, Any]) -> None:

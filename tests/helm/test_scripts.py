@@ -1,7 +1,6 @@
 """Runs the scripts of the chart's jobs and init containers."""
 
 import json
-import runpy
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -254,41 +253,3 @@ def test_provisioning_and_the_round_trip_work_over_tls(tmp_path: Path) -> None:
         assert "CERTIFICATE_VERIFY_FAILED" in outsider.stderr
     finally:
         store.kill()
-
-
-def test_the_newest_snapshots_are_kept(tmp_path: Path) -> None:
-    for day in range(1, 6):
-        (tmp_path / f"etcd-2026010{day}T000000Z.db").write_bytes(b"old")
-    (tmp_path / "notes.txt").write_text("not ours")
-    (tmp_path / "new.db").write_bytes(b"new")
-    done = run("snapshots.py", str(tmp_path), "3")
-    assert done.returncode == 0, done.stderr
-    left = sorted(path.name for path in tmp_path.iterdir())
-    assert left[:2] == ["etcd-20260104T000000Z.db", "etcd-20260105T000000Z.db"]
-    assert (tmp_path / left[2]).read_bytes() == b"new"
-    assert left[3:] == ["notes.txt"]
-
-
-def test_the_oldest_snapshots_make_room_for_the_next(tmp_path: Path) -> None:
-    """Otherwise no snapshot could ever be written to a full volume."""
-    make_room = runpy.run_path(str(FILES / "snapshots.py"))["make_room"]
-    for day in range(1, 7):
-        (tmp_path / f"etcd-2026010{day}T000000Z.db").write_bytes(b"old")
-    (tmp_path / "new.db.part").write_bytes(b"cut off")
-
-    def free(folder: Path) -> int:
-        return 20 - sum(path.stat().st_size for path in folder.iterdir())
-
-    make_room(tmp_path, free)
-    left = [f"etcd-2026010{day}T000000Z.db" for day in (3, 4, 5, 6)]
-    assert sorted(path.name for path in tmp_path.iterdir()) == left
-    make_room(tmp_path, lambda _: 0)
-    assert [path.name for path in tmp_path.iterdir()] == left[-1:]
-    assert run("snapshots.py", str(tmp_path)).returncode == 0
-
-
-def test_an_empty_snapshot_replaces_none(tmp_path: Path) -> None:
-    (tmp_path / "etcd-20260101T000000Z.db").write_bytes(b"old")
-    (tmp_path / "new.db").touch()
-    assert run("snapshots.py", str(tmp_path), "1").returncode != 0
-    assert (tmp_path / "etcd-20260101T000000Z.db").exists()

@@ -39,10 +39,10 @@ etcd.tls.enabled is off: [etcd.tls]
 etcd.bundled is off:
   [etcd.replicas, etcd.quotaBytes, etcd.compactionRetention, etcd.size, etcd.storageClass, etcd.spread,
    etcd.resources, etcd.nodeSelector, etcd.tolerations, etcd.affinity, etcd.priorityClassName,
-   etcd.podAnnotations, etcd.podLabels, etcd.tls, etcd.machines]
+   etcd.podAnnotations, etcd.podLabels, etcd.tls, etcd.machines, etcd.image]
 {{- end }}
 {{- if not $v.etcd.snapshots.enabled }}
-etcd.snapshots.enabled is off: [etcd.snapshots{{ if not $v.etcd.bundled }}, etcd.image{{ end }}]
+etcd.snapshots.enabled is off: [etcd.snapshots]
 {{- end }}
 {{- end }}
 {{- range $feature := list "tls" "tls.certManager" "websites" "websites.ingress" "websites.httpRoute" "console" "console.ingress" "console.httpRoute" "cosi" "provisioning" "monitoring.serviceMonitor" "monitoring.rules" "monitoring.dashboards" "networkPolicy" }}

@@ -1,9 +1,12 @@
 {{- if and (eq .Values.mode "cluster") .Values.etcd.snapshots.enabled }}
 {{- $name := printf "%s-etcd-snapshots" (include "ostraka.fullname" .) }}
-{{- $bundled := printf "%s://%s:2379" (ternary "https" "http" .Values.etcd.tls.enabled) (include "ostraka.firstEtcdPod" .) }}
-{{- $endpoint := first .Values.etcd.externalEndpoints | default $bundled }}
-{{- /* A CronJob's name is limited to 52 characters. */}}
-{{- $suffix := "-etcd-snapshots" | trunc (int (sub 52 (len (include "ostraka.fullname" .)))) | trimSuffix "-" }}
+{{- $endpoints := .Values.etcd.externalEndpoints | default list }}
+{{- if .Values.etcd.bundled }}
+{{- $etcd := printf "%s-etcd" (include "ostraka.fullname" .) }}
+{{- range $number := until (int .Values.etcd.replicas) }}
+{{- $endpoints = append $endpoints (printf "%s://%s-%d.%s.%s.svc:2379" (ternary "https" "http" $.Values.etcd.tls.enabled) $etcd $number $etcd $.Release.Namespace) }}
+{{- end }}
+{{- end }}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -21,7 +24,7 @@ spec:
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  {{- include "ostraka.metadata" (list $ "etcd-snapshots" $suffix) | nindent 2 }}
+  {{- include "ostraka.metadata" (list $ "etcd-snapshots" (include "ostraka.snapshotsSuffix" .)) | nindent 2 }}
 spec:
   schedule: {{ .Values.etcd.snapshots.schedule | quote }}
   concurrencyPolicy: Forbid
@@ -38,24 +41,16 @@ spec:
             {{- include "ostraka.labels" (list $ "etcd-snapshots") | nindent 12 }}
         spec:
           {{- include "ostraka.jobHead" (list $ "jobs") | nindent 10 }}
-          # etcd's image has no shell, so it only writes the snapshot. The other containers rotate the files.
-          initContainers:
-            - name: room
-              {{- include "ostraka.snapshotsScript" (list $ (list "/snapshots")) | nindent 14 }}
+          containers:
             - name: save
-              image: {{ printf "%s:%s" .Values.etcd.image.repository .Values.etcd.image.tag | quote }}
-              imagePullPolicy: {{ .Values.etcd.image.pullPolicy }}
-              command: [etcdctl]
-              args:
-                - --endpoints={{ $endpoint }}
-                {{- if (include "ostraka.etcdClientSecret" .) }}
-                - --cacert=/etc/ostraka/etcd/ca.crt
-                - --cert=/etc/ostraka/etcd/tls.crt
-                - --key=/etc/ostraka/etcd/tls.key
-                {{- end }}
-                - snapshot
-                - save
-                - /snapshots/new.db
+              image: {{ include "ostraka.image" . }}
+              imagePullPolicy: {{ .Values.image.pullPolicy }}
+              command: [python, /scripts/snapshots.py]
+              args: {{ concat (list "/snapshots" (toString .Values.etcd.snapshots.keep)) $endpoints | toJson }}
+              {{- if (include "ostraka.etcdClientSecret" .) }}
+              env:
+                - {name: TLS_FOLDER, value: /etc/ostraka/etcd}
+              {{- end }}
               resources:
                 requests: {cpu: 50m, memory: 64Mi}
                 limits: {memory: 512Mi}
@@ -63,12 +58,10 @@ spec:
                 {{- include "ostraka.containerSecurity" . | nindent 16 }}
               volumeMounts:
                 - {name: snapshots, mountPath: /snapshots}
+                - {name: scripts, mountPath: /scripts, readOnly: true}
                 {{- if (include "ostraka.etcdClientSecret" .) }}
                 - {name: etcd-tls, mountPath: /etc/ostraka/etcd, readOnly: true}
                 {{- end }}
-          containers:
-            - name: file
-              {{- include "ostraka.snapshotsScript" (list $ (list "/snapshots" (toString .Values.etcd.snapshots.keep))) | nindent 14 }}
           volumes:
             - name: snapshots
               persistentVolumeClaim:
@@ -128,19 +121,7 @@ spec:
         claimName: {{ index . 1 }}
 {{- end -}}
 
-{{/* Remaining fields of a container that runs snapshots.py. Call with (list $ arguments). */}}
-{{- define "ostraka.snapshotsScript" -}}
-{{- $root := index . 0 -}}
-image: {{ include "ostraka.image" $root }}
-imagePullPolicy: {{ $root.Values.image.pullPolicy }}
-command: [python, /scripts/snapshots.py]
-args: {{ index . 1 | toJson }}
-resources:
-  requests: {cpu: 10m, memory: 32Mi}
-  limits: {memory: 128Mi}
-securityContext:
-  {{- include "ostraka.containerSecurity" $root | nindent 2 }}
-volumeMounts:
-  - {name: snapshots, mountPath: /snapshots}
-  - {name: scripts, mountPath: /scripts, readOnly: true}
+{{/* A CronJob's name is limited to 52 characters. */}}
+{{- define "ostraka.snapshotsSuffix" -}}
+{{- "-etcd-snapshots" | trunc (int (sub 52 (len (include "ostraka.fullname" .)))) | trimSuffix "-" -}}
 {{- end -}}

@@ -68,7 +68,26 @@ metadata:
   {{- include "ostraka.metadata" (list $ $front "" dict .Values.monitoring.rules.labels) | nindent 2 }}
 spec:
   {{- $base := .Values.monitoring.rules.runbookUrl | default "ops/runbooks" }}
-  {{- .Files.Get "files/alerts.yaml" | replace "runbook_url: ops/runbooks/" (printf "runbook_url: %s/" $base) | nindent 2 }}
+  {{- .Files.Get "files/alerts.yaml" | replace "runbook_url: ops/runbooks/" (printf "runbook_url: %s/" $base) | trim | nindent 2 }}
+    {{- if and (eq .Values.mode "cluster") .Values.etcd.snapshots.enabled }}
+    {{- $cronJob := print (include "ostraka.fullname" .) (include "ostraka.snapshotsSuffix" .) }}
+    {{- $own := printf "{namespace=%q, cronjob=%q}" .Release.Namespace $cronJob }}
+    - name: ostraka-kubernetes
+      rules:
+        # The last scheduled job has not succeeded, the next is overdue, or the CronJob is suspended.
+        - alert: OstrakaEtcdSnapshotsFail
+          expr: >-
+            group by (namespace, cronjob) (
+            (kube_cronjob_status_last_schedule_time{{ $own }}
+            unless kube_cronjob_status_last_successful_time{{ $own }} >= kube_cronjob_status_last_schedule_time{{ $own }})
+            or kube_cronjob_next_schedule_time{{ $own }} < time()
+            or kube_cronjob_spec_suspend{{ $own }} == 1)
+          for: 90m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $cronJob }}: no etcd snapshots are being saved"
+            runbook_url: {{ printf "%s/etcd-snapshot-job.md" $base | quote }}
+    {{- end }}
 {{- end }}
 {{- if .Values.monitoring.dashboards.enabled }}
 {{- range $path, $content := .Files.Glob "files/dashboards/*.json" }}
