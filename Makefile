@@ -6,6 +6,7 @@
 #   make faults [TESTS=tests/sim]                  an end-to-end test of each promise
 #   make soak  [TESTS=tests/sim]                   matrices, mutations, new seeds and real peers
 #   make kube-test [CONTEXT=kind-ostraka] [LAYOUT=3x4] [SCENARIO=upgrade]  the chart on Kubernetes
+#   make kube-local [IMAGE=NAME:TAG]               a small store on kind, k3d, k3s or minikube
 #   make flaky [TESTS=tests/unit] [RUNS=20]        repeat tests, print which failed
 #   make check                                     format, lint, types, layers, fast tests
 #   make lint                                      format, lint, types and layers
@@ -25,7 +26,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .ONESHELL:
 .DELETE_ON_ERROR:
-.PHONY: serve cluster test faults soak kube-test flaky check lint docs sim bench deb dist release tools lock clean
+.PHONY: serve cluster test faults soak kube-test kube-local flaky check lint docs sim bench deb dist release tools lock clean
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -73,6 +74,9 @@ kube-test: $(TEST_READY)
 	fi
 	exec $(BIN)/python -m tests.kube test --context "$${CONTEXT:-}" \
 	    $${LAYOUT:+--layout $$LAYOUT} $${SCENARIO:+--scenario $$SCENARIO} $${ARGS:-}
+
+kube-local:
+	@exec helm/local.sh install $${ARGS:-}
 
 flaky: $(TEST_READY)
 	@$(BIN)/python -m tests.flaky --runs $(RUNS) $(IN_PARALLEL) $(TESTS) $(PYTEST_ARGS)

@@ -4,11 +4,12 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
+import yaml  # type: ignore[import-untyped]
 
 from tests.helm.generate import CHART
 from tests.helm.toolbox import run_helm, toolbox_or_skip
 from tests.helm.value_sets import ACCEPTED, CLUSTER
-from tests.support.chart_values import Manifest, manifests_of, named_manifest, pod_of
+from tests.support.chart_values import POD_KINDS, Manifest, manifests_of, named_manifest, pod_of
 
 SETS = {
     **{name: ACCEPTED[name] for name in ("single", "single-secured", "cluster", "cluster-full")},
@@ -19,6 +20,7 @@ SETS = {
         "jobs": {"nodeSelector": {"pool": "jobs"}},
     },
     "openshift": {"podSecurity": dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup"))},
+    "local": yaml.safe_load((CHART / "values-local.yaml").read_text()),
     "one-member": {**CLUSTER, "etcd": {"replicas": 1}},
     "unscraped": {"monitoring": {"scrapeAnnotations": False}},
     "common": ACCEPTED["cluster-full"] | {"node": {}, "extraObjects": []},
@@ -229,3 +231,11 @@ def test_broken_pods_block_a_drain_only_if_they_hold_data(rendered: dict[str, An
 def test_the_platform_may_choose_the_user(rendered: dict[str, Any]) -> None:
     pod = pod_of(named_manifest(rendered, "openshift", "StatefulSet", "pots-ostraka-store"))
     assert set(pod["securityContext"]) == {"runAsNonRoot", "fsGroupChangePolicy", "seccompProfile"}
+
+
+def test_local_values_pull_no_image(rendered: dict[str, Any]) -> None:
+    pods = [pod_of(one) for one in manifests_of(rendered, "local") if one["kind"] in POD_KINDS]
+    containers = [one for pod in pods for one in pod["containers"] + pod.get("initContainers", [])]
+    assert {container["imagePullPolicy"] for container in containers} == {"Never"}
+    assert "Warning" not in rendered["local"]["notes"]
+    assert "names no registry" in rendered["single"]["notes"]

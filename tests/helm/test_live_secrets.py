@@ -9,7 +9,7 @@ import sys
 import uuid
 
 import pytest
-import yaml
+import yaml  # type: ignore[import-untyped]
 
 from tests.helm.generate import CHART
 from tests.helm.test_live import make_namespace, secrets, server  # noqa: F401

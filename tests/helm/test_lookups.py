@@ -5,7 +5,7 @@ import json
 import threading
 from typing import Any, ClassVar
 
-import yaml
+import yaml  # type: ignore[import-untyped]
 
 from tests.helm.generate import CHART
 from tests.helm.toolbox import run_live, toolbox_or_skip
