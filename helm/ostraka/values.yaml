@@ -391,8 +391,9 @@ node:
     storageClass: ""
   # Port on which gateways, keepers and other nodes reach a storage node.
   port: 9100
-  # Maximum number of storage nodes that voluntary disruptions may stop at once. If null, it is
-  # computed from `scheme.parity`, leaving room for one unplanned failure where possible.
+  # Maximum number of storage nodes that voluntary disruptions may stop at once. If null, it is 1,
+  # or 0 if the scheme survives no node's failure. With a `fixed` zone, it is computed from
+  # `scheme.parity`, leaving room for one unplanned failure where possible.
   maxUnavailable: null
   zone:
     # Source of a storage node's zone. With `nodeLabel`, an init container reads the label of the

@@ -230,7 +230,7 @@ def test_provisioning_job_mounts_the_keys_of_its_users(
 
 @pytest.mark.parametrize(
     ("name", "budget"),
-    [("cluster", 1), ("cluster-full", 1), ("cluster-small", 0), ("cluster-wide", 3)],
+    [("cluster", 1), ("cluster-small", 0), ("cluster-wide", 1), ("cluster-wide-one-zone", 3)],
 )
 def test_the_budget_of_nodes_follows_from_m(
     rendered: dict[str, Any], name: str, budget: int

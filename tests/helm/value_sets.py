@@ -181,6 +181,11 @@ ACCEPTED: dict[str, dict[str, Any]] = {
         "fullnameOverride": "jar",
     },
     "cluster-long-name": {**CLUSTER, "fullnameOverride": "the-store-of-forty-letters-of-the-potter"},
+    "cluster-wide-one-zone": {
+        **CLUSTER,
+        "scheme": {"data": 10, "parity": 4},
+        "node": {"replicas": 14, "zone": {"from": "fixed", "value": "cellar"}},
+    },
     "cluster-wide": {
         **CLUSTER,
         "scheme": {"data": 10, "parity": 4},

@@ -310,13 +310,13 @@ readinessProbe:
 {{- end -}}
 
 {{/* Number of storage nodes that voluntary disruptions may stop at once. It leaves room for one unplanned
-     failure if m allows that. */}}
+     failure if m allows that. With uneven zones, placement guarantees only that one node may be offline. */}}
 {{- define "ostraka.maxUnavailableNodes" -}}
 {{- $tolerated := include "ostraka.toleratedNodes" . -}}
 {{- if ne .Values.node.maxUnavailable nil -}}
 {{ .Values.node.maxUnavailable }}
 {{- else if gt (int $tolerated) 1 -}}
-{{ sub $tolerated 1 }}
+{{ ternary (sub $tolerated 1) 1 (eq .Values.node.zone.from "fixed") }}
 {{- else -}}
 {{ $tolerated }}
 {{- end -}}
