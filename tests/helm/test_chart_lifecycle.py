@@ -239,3 +239,9 @@ def test_local_values_pull_no_image(rendered: dict[str, Any]) -> None:
     assert {container["imagePullPolicy"] for container in containers} == {"Never"}
     assert "Warning" not in rendered["local"]["notes"]
     assert "names no registry" in rendered["single"]["notes"]
+
+
+def test_storage_nodes_report_their_machine(rendered: dict[str, Any]) -> None:
+    pod = pod_of(named_manifest(rendered, "cluster", "StatefulSet", "pots-ostraka-node"))
+    machine = {"name": "OSTRAKA_MACHINE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}
+    assert machine in pod["containers"][0]["env"]
