@@ -616,7 +616,12 @@ provisioning:
   # Seconds that the job waits for the store to become ready.
   waitSeconds: 600
 
-# The pods of all jobs: secrets, the first cluster map, provisioning, etcd snapshots and `helm test`.
+upgrade:
+  # Run `ostraka admin upgrade finish` once all pods have the new version. Afterwards, the upgrade
+  # cannot be undone, not even by `helm rollback`. Set this to false again before the next upgrade.
+  finish: false
+
+# The pods of all jobs, including the etcd snapshots and `helm test`.
 jobs:
   # Node selector of the pods.
   nodeSelector: {}

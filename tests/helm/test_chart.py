@@ -603,12 +603,15 @@ def command_of(*path: str) -> Any:
     return found
 
 
-@pytest.mark.parametrize("role", ["store", "gateway", "node", "keeper", "init", "console", "cosi"])
+@pytest.mark.parametrize(
+    "role", ["store", "gateway", "node", "keeper", "init", "finish", "console", "cosi"]
+)
 def test_the_arguments_of_every_container_are_understood(
     rendered: dict[str, Any], role: str
 ) -> None:
     """The arguments are checked with the program's own parser."""
-    path = {"store": ("serve",), "init": ("admin", "init")}.get(role, (role,))
+    paths = {"store": "serve", "init": "admin init", "finish": "admin upgrade finish"}
+    path = paths.get(role, role).split()
     command = command_of(*path)
     assert command is not None, f"the chart runs `ostraka {' '.join(path)}`, which does not exist"
     seen = 0

@@ -9,7 +9,14 @@ import yaml  # type: ignore[import-untyped]
 from tests.helm.generate import CHART
 from tests.helm.toolbox import run_helm, toolbox_or_skip
 from tests.helm.value_sets import ACCEPTED, CLUSTER
-from tests.support.chart_values import POD_KINDS, Manifest, manifests_of, named_manifest, pod_of
+from tests.support.chart_values import (
+    POD_KINDS,
+    Manifest,
+    job_of,
+    manifests_of,
+    named_manifest,
+    pod_of,
+)
 
 SETS = {
     **{name: ACCEPTED[name] for name in ("single", "single-secured", "cluster", "cluster-full")},
@@ -245,3 +252,17 @@ def test_storage_nodes_report_their_machine(rendered: dict[str, Any]) -> None:
     pod = pod_of(named_manifest(rendered, "cluster", "StatefulSet", "pots-ostraka-node"))
     machine = {"name": "OSTRAKA_MACHINE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}
     assert machine in pod["containers"][0]["env"]
+
+
+def test_an_upgrade_is_finished_only_on_request(rendered: dict[str, Any]) -> None:
+    for name in ("single", "cluster"):
+        assert not [
+            j for j in manifests_of(rendered, name, "Job") if "finish" in str(j["metadata"])
+        ]
+    labels = job_of(rendered, "cluster-full", "finish")["spec"]["template"]["metadata"]["labels"]
+    for component in ("etcd", "node"):
+        policy = named_manifest(
+            rendered, "cluster-full", "NetworkPolicy", f"pots-ostraka-{component}"
+        )
+        peers = policy["spec"]["ingress"][0]["from"]
+        assert any(peer["podSelector"]["matchLabels"].items() <= labels.items() for peer in peers)

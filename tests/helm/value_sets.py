@@ -16,6 +16,7 @@ ACCEPTED: dict[str, dict[str, Any]] = {
         "clusterKey": {"existingSecret": "key"},
         "domains": ["s3.example.org"],
         "anyRegion": True,
+        "upgrade": {"finish": True},
         "trustedProxies": ["10.42.0.0/16", "2001:db8::7"],
         "scheme": {"data": 8, "parity": 3},
         "store": {
@@ -51,6 +52,7 @@ ACCEPTED: dict[str, dict[str, Any]] = {
     "cluster-full": {
         **CLUSTER,
         "auditLog": "-",
+        "upgrade": {"finish": True},
         "cosi": {
             "enabled": True,
             "deletionPolicy": "Delete",

@@ -56,7 +56,7 @@ spec:
     - ports:
         - {port: node, protocol: TCP}
       from:
-        {{- range $peer := list "gateway" "keeper" "node" "init" }}
+        {{- range $peer := list "gateway" "keeper" "node" "init" "finish" }}
         - podSelector:
             matchLabels:
               {{- include "ostraka.selector" (list $ $peer) | nindent 14 }}
@@ -84,7 +84,7 @@ spec:
     - ports:
         - {port: writer, protocol: TCP}
       from:
-        {{- range $peer := list "gateway" "keeper" "node" "init" }}
+        {{- range $peer := list "gateway" "keeper" "node" "init" "finish" }}
         - podSelector:
             matchLabels:
               {{- include "ostraka.selector" (list $ $peer) | nindent 14 }}
@@ -124,7 +124,7 @@ spec:
     - ports:
         - {port: client, protocol: TCP}
       from:
-        {{- range $peer := list "gateway" "keeper" "node" "etcd" "etcd-snapshots" "init" }}
+        {{- range $peer := list "gateway" "keeper" "node" "etcd" "etcd-snapshots" "init" "finish" }}
         - podSelector:
             matchLabels:
               {{- include "ostraka.selector" (list $ $peer) | nindent 14 }}

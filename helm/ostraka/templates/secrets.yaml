@@ -69,7 +69,7 @@ spec:
 {{- end }}
 
 {{- define "ostraka.rollbackNeedsSecrets" -}}
-{{- if semverCompare "<4.2.0-0" .Capabilities.HelmVersion.Version }}true{{ end -}}
+{{- if and (semverCompare "<4.2.0-0" .Capabilities.HelmVersion.Version) (not (include "ostraka.finishesUpgrade" .)) }}true{{ end -}}
 {{- end -}}
 
 {{/* Call with (list $ $secrets), where $secrets maps names to keys. */}}
