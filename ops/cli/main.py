@@ -44,6 +44,7 @@ _COMMANDS: Final = {
     "node": "cluster:node",
     "gateway": "cluster:gateway",
     "keeper": "cluster:keeper",
+    "maintain-etcd": "maintain_etcd:maintain_etcd",
     "console": "console:console",
     "cosi": "cosi:cosi",
     "import": "importing:import_store",

@@ -9,6 +9,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
+import msgspec
+
 from gateway.metadata import keys
 from ops.config.environment import ETCD_SERVER_NAME, NODE_CA
 from ops.config.errors import ConfigError
@@ -59,7 +61,24 @@ def cluster_settings(
 ) -> ClusterSettings:
     """Build validated cluster settings from command-line options. Raises ConfigError.
 
-    The CA for node certificates and the name in etcd's certificate come from the environment.
+    The CA for node certificates comes from the environment.
+    """
+    settings = settings_without_cluster_key(etcd, ca, cert, key)
+    if cluster_key_file is None:
+        raise ConfigError("no cluster key was given: pass --cluster-key-file FILE")
+    return msgspec.structs.replace(
+        settings,
+        cluster_key=read_cluster_key_file(cluster_key_file),
+        node_ca=_require_pem_file(Path(node_ca)) if (node_ca := os.environ.get(NODE_CA)) else "",
+    )
+
+
+def settings_without_cluster_key(
+    etcd: Sequence[str], ca: Path | None, cert: Path | None, key: Path | None
+) -> ClusterSettings:
+    """Build validated settings that reach only etcd. Raises ConfigError.
+
+    The name in etcd's certificate comes from the environment.
     """
     urls = [url for text in etcd for url in text.split(",") if url]
     listed = [url.removeprefix("@") for url in urls if url.startswith("@")]
@@ -71,17 +90,14 @@ def cluster_settings(
         urls = _read_config_file(read_text_file, Path(listed[0])).split()
     if not urls:
         raise ConfigError("no etcd members were given: pass --etcd URL once for each member")
-    if cluster_key_file is None:
-        raise ConfigError("no cluster key was given: pass --cluster-key-file FILE")
     settings = ClusterSettings(
         etcd=urls,
         etcd_file=str(Path(listed[0]).absolute()) if listed else "",
-        cluster_key=read_cluster_key_file(cluster_key_file),
+        cluster_key=b"",
         etcd_ca=_require_pem_file(ca),
         etcd_cert=_require_pem_file(cert),
         etcd_key=_require_pem_file(key),
         etcd_server_name=os.environ.get(ETCD_SERVER_NAME, ""),
-        node_ca=_require_pem_file(Path(node_ca)) if (node_ca := os.environ.get(NODE_CA)) else "",
     )
     with convert_errors(ValueError, to=ConfigError):
         options = etcd_options(settings)

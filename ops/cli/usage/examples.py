@@ -42,6 +42,7 @@ EXAMPLES: Final = {
         ostraka keeper --grace 30m {_ETCD_OPTIONS}
         # With the records in PostgreSQL
         ostraka keeper --metadata postgresql://ostraka@db1,db2,db3/ostraka --metadata-password-file db.password {_ETCD_OPTIONS}""",
+    "maintain-etcd": "ostraka maintain-etcd --member etcd1 --etcd http://etcd1:2379",
     "console": """
         # For a store on this machine
         ostraka console

@@ -33,7 +33,7 @@ _COMMAND_HEADINGS: Final = {
         "Run a store": "serve server console",
         "Manage a store": "admin import",
         "Run a cluster": "up invite leave root-keys",
-        "Run a cluster's processes separately": "node gateway keeper cosi",
+        "Run a cluster's processes separately": "node gateway keeper maintain-etcd cosi",
     },
     "ostraka admin": {
         "Monitoring": "status doctor top trace speedtest clock",

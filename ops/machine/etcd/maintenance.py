@@ -30,6 +30,7 @@ REPORT_AFTER_SECONDS = 10.0
 _REPORT_AGAIN_SECONDS: Final = 600.0
 _IDLE_REVISIONS_MAX: Final = 100
 _TRACKED_PROBLEMS_MAX: Final = 100
+_Check = Callable[[Sequence[MemberStatus]], Awaitable[None]]
 _log = logging.getLogger("ostraka.machine")
 
 
@@ -44,57 +45,83 @@ async def maintain_etcd(
     etcd = EtcdMetastore(options, clock=clock, randomness=SystemRandomness())
     repair = MemberRepair(directory, settings, etcd, clock, partial(state.update, etcd=None))
     space = SpaceMaintenance(settings.name, etcd, clock)
-
-    members: list[MemberStatus] = []
-    probe: asyncio.Task[list[MemberStatus]] | None = None
-
-    async def query_members() -> list[MemberStatus]:
-        """Query all members, unless this machine's member shows that there is nothing to do."""
-        nonlocal members
-        own = next((m for m in members if m.name == settings.name and m.is_healthy), None)
-        if (
-            own is None
-            or repair.is_verifying
-            or (
-                own.leader
-                and round(clock.monotonic()) % LEADER_CHECK_INTERVAL_SECONDS
-                < CHECK_INTERVAL_SECONDS
-            )
-            or not is_member_idle(own, await etcd.maintenance.probe(own.address), members)
-        ):
-            members = await etcd.maintenance.statuses()
-        return members
-
-    async def read_statuses() -> list[MemberStatus]:
-        """Return the members' statuses. Checks that are due at the same tick share one query."""
-        nonlocal probe
-        if probe is None or probe.done():
-            probe = tasks.create_task(query_members())
-        return await probe
-
-    async def repeat(
-        check: Callable[[Sequence[MemberStatus]], Awaitable[None]],
-        is_urgent: Callable[[], bool],
-        seconds: float = CHECK_INTERVAL_SECONDS,
-    ) -> None:
-        problems = _ProblemLog(clock)
-        while True:
-            try:
-                if state.current.etcd is not None:
-                    await check(await (query_members() if is_urgent() else read_statuses()))
-            except (OperationFailed, PlacementError, ConfigError, ValueError, OSError) as error:
-                problems.record_problem(str(error))
-            pause = pause_until_tick(clock.monotonic(), seconds)
-            await asyncio.sleep(_URGENT_CHECK_INTERVAL_SECONDS if is_urgent() else pause)
-
     try:
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(repeat(repair.check, lambda: repair.is_verifying))
-            tasks.create_task(repeat(space.check, lambda: False))
+            checks = MemberChecks(
+                settings.name,
+                etcd,
+                tasks,
+                is_member=lambda: state.current.etcd is not None,
+                is_verifying=lambda: repair.is_verifying,
+            )
+            checks.start(repair.check, is_urgent=lambda: repair.is_verifying)
+            checks.start(space.check)
             hand_over = partial(transfer_leadership_if_slow, settings.name, etcd)
-            tasks.create_task(repeat(hand_over, lambda: False, LEADER_CHECK_INTERVAL_SECONDS))
+            checks.start(hand_over, seconds=LEADER_CHECK_INTERVAL_SECONDS)
     finally:
         await etcd.close()
+
+
+class MemberChecks:
+    """Repeats checks next to the etcd member `name`, and gives them the status of all members."""
+
+    def __init__(
+        self,
+        name: str,
+        etcd: EtcdMetastore,
+        tasks: asyncio.TaskGroup,
+        *,
+        is_member: Callable[[], bool] = lambda: True,
+        is_verifying: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._name = name
+        self._etcd = etcd
+        self._tasks = tasks
+        self._is_member = is_member
+        self._is_verifying = is_verifying
+        self._clock = SystemClock()
+        self._members: list[MemberStatus] = []
+        self._query: asyncio.Task[list[MemberStatus]] | None = None
+
+    def start(
+        self, check: _Check, *, is_urgent: Callable[[], bool] = lambda: False, seconds: float = 0
+    ) -> None:
+        """Repeat a check at this interval, or at the default one, until the task group ends."""
+        self._tasks.create_task(self._repeat(check, is_urgent, seconds or CHECK_INTERVAL_SECONDS))
+
+    async def _repeat(self, check: _Check, is_urgent: Callable[[], bool], seconds: float) -> None:
+        problems = _ProblemLog(self._clock)
+        while True:
+            try:
+                if self._is_member():
+                    await check(await (self._query_members() if is_urgent() else self._statuses()))
+            except (OperationFailed, PlacementError, ConfigError, ValueError, OSError) as error:
+                problems.record_problem(str(error))
+            pause = pause_until_tick(self._clock.monotonic(), seconds)
+            await asyncio.sleep(_URGENT_CHECK_INTERVAL_SECONDS if is_urgent() else pause)
+
+    async def _statuses(self) -> list[MemberStatus]:
+        """Return the members' statuses. Checks that are due at the same tick share one query."""
+        if self._query is None or self._query.done():
+            self._query = self._tasks.create_task(self._query_members())
+        return await self._query
+
+    async def _query_members(self) -> list[MemberStatus]:
+        """Query all members, unless this machine's member shows that there is nothing to do."""
+        maintenance = self._etcd.maintenance
+        own = next((m for m in self._members if m.name == self._name and m.is_healthy), None)
+        if (
+            own is None
+            or self._is_verifying()
+            or (
+                own.leader
+                and round(self._clock.monotonic()) % LEADER_CHECK_INTERVAL_SECONDS
+                < CHECK_INTERVAL_SECONDS
+            )
+            or not is_member_idle(own, await maintenance.probe(own.address), self._members)
+        ):
+            self._members = await maintenance.statuses()
+        return self._members
 
 
 def is_member_idle(before: MemberStatus, now: MemberStatus, members: list[MemberStatus]) -> bool:

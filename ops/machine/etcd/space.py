@@ -26,7 +26,7 @@ _FAILED_DEFRAGMENT_SECONDS: Final = 300.0
 _COMPACT_INTERVAL_SECONDS: Final = 10.0
 _ETCD_FULL_MESSAGE: Final = (
     "etcd is at its quota, and compaction has not made enough room. Restart each machine with a larger"
-    " `ostraka up --etcd-quota SIZE`"
+    " `ostraka up --etcd-quota SIZE`, or raise `etcd.quotaBytes` in the Helm chart"
 )
 
 
