@@ -250,7 +250,7 @@ def test_etcd_never_loses_its_quorum_to_a_drain(rendered: dict[str, Any]) -> Non
         etcd = named_manifest(rendered, name, "StatefulSet", f"{prefix}-etcd")
         scripts = named_manifest(rendered, name, "ConfigMap", f"{prefix}-scripts")["data"]
         assert int(scripts["etcd-members"]) == etcd["spec"]["replicas"] == 2 * away + 1
-        ready = [c["readinessProbe"] for c in pod_of(etcd)["containers"]]
+        ready = [c["readinessProbe"] for c in pod_of(etcd)["containers"][:2]]
         assert ready[1]["exec"]["command"][-1] == pod_of(etcd)["containers"][1]["args"][1]
 
 
@@ -604,13 +604,19 @@ def command_of(*path: str) -> Any:
 
 
 @pytest.mark.parametrize(
-    "role", ["store", "gateway", "node", "keeper", "init", "finish", "console", "cosi"]
+    "role",
+    ["store", "gateway", "node", "keeper", "init", "finish", "console", "cosi", "maintenance"],
 )
 def test_the_arguments_of_every_container_are_understood(
     rendered: dict[str, Any], role: str
 ) -> None:
     """The arguments are checked with the program's own parser."""
-    paths = {"store": "serve", "init": "admin init", "finish": "admin upgrade finish"}
+    paths = {
+        "store": "serve",
+        "init": "admin init",
+        "finish": "admin upgrade finish",
+        "maintenance": "maintain-etcd",
+    }
     path = paths.get(role, role).split()
     command = command_of(*path)
     assert command is not None, f"the chart runs `ostraka {' '.join(path)}`, which does not exist"

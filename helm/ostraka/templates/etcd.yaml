@@ -118,11 +118,12 @@ spec:
             httpGet: {path: "/health?serializable=true&exclude=NOSPACE&exclude=CORRUPT", port: metrics}
             periodSeconds: 5
             failureThreshold: 60
+          # A member does not respond while it is defragmented, which may take ten minutes.
           livenessProbe:
             httpGet: {path: "/health?serializable=true&exclude=NOSPACE&exclude=CORRUPT", port: metrics}
             periodSeconds: 10
             timeoutSeconds: 10
-            failureThreshold: 6
+            failureThreshold: 60
           readinessProbe:
             httpGet: {path: "/health?exclude=NOSPACE", port: metrics}
             periodSeconds: 5
@@ -148,7 +149,38 @@ spec:
             exec: {command: [test, -e, /run/etcd/votes]}
             periodSeconds: 2
           {{- include "ostraka.etcdScript" (list $ $host $config) | nindent 10 }}
+        # This container defragments etcd, clears its NOSPACE alarm, and tells the store on which machine
+        # the member runs. It has no probe, because etcd works without it.
+        - name: maintenance
+          image: {{ include "ostraka.image" . }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args: [maintain-etcd, --member, $(POD_NAME)]
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: OSTRAKA_MACHINE
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            - {name: OSTRAKA_ETCD, value: "@/etc/ostraka/etcd-members/endpoints"}
+            {{- if .Values.etcd.tls.enabled }}
+            - {name: OSTRAKA_ETCD_SERVER_NAME, value: {{ include "ostraka.firstEtcdPod" . | quote }}}
+            - {name: OSTRAKA_ETCD_CA, value: /etc/etcd/tls/ca.crt}
+            - {name: OSTRAKA_ETCD_CERT, value: /etc/etcd/tls/tls.crt}
+            - {name: OSTRAKA_ETCD_KEY, value: /etc/etcd/tls/tls.key}
+            {{- end }}
+          resources:
+            requests: {cpu: 10m, memory: 96Mi}
+            limits: {memory: 256Mi}
+          securityContext:
+            {{- include "ostraka.containerSecurity" . | nindent 12 }}
+          volumeMounts:
+            - {name: etcd-members, mountPath: /etc/ostraka/etcd-members, readOnly: true}
+            {{- if .Values.etcd.tls.enabled }}
+            - {name: tls, mountPath: /etc/etcd/tls, readOnly: true}
+            {{- end }}
       volumes:
+        - name: etcd-members
+          configMap:
+            name: {{ $name }}-members
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
         - name: scripts
