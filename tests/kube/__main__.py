@@ -8,9 +8,10 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from tests.kube import private_cluster
 from tests.kube.cluster import PRIVATE, Cluster, choose_context, connect
 from tests.kube.images import Builder, OfflineBuilder
+from tests.kube.private_cluster import PrivateCluster
+from tests.kube.private_layout import PRIVATE_LAYOUTS
 from tests.kube.programs import (
     CACHE,
     REPOSITORY,
@@ -32,53 +33,57 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.kube", description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
     test = commands.add_parser("test", help="run scenarios")
-    test.add_argument("--context", default="", help=f"kubeconfig context, or `{PRIVATE}`")
+    test.add_argument("--context", default="", help="kubeconfig context, or a private cluster")
     test.add_argument("--layout", nargs="+", choices=LAYOUTS, default=list(LAYOUTS))
     test.add_argument("--scenario", nargs="+", choices=SCENARIO_NAMES, default=SCENARIO_NAMES)
     test.add_argument("--keep", action="store_true", help="keep the namespaces and all logs")
     test.add_argument("--buildah", action="store_true", help="use buildah with a named context")
-    commands.add_parser("up", help="start the private cluster, and leave it running")
-    commands.add_parser("down", help="stop the private cluster")
-    commands.add_parser("image", help="build this checkout, and load it into the private cluster")
-    run = commands.add_parser("run", help="run a command in the private cluster")
-    run.add_argument("program", nargs=argparse.REMAINDER)
+    for name, text in {
+        "up": "start the private cluster, and leave it running",
+        "down": "stop the private cluster",
+        "image": "build this checkout, and load it into the private cluster",
+        "run": "run a command in the private cluster",
+    }.items():
+        command = commands.add_parser(name, help=text)
+        command.add_argument("--context", choices=PRIVATE_LAYOUTS, default=PRIVATE)
+    commands.choices["run"].add_argument("program", nargs=argparse.REMAINDER)
     return parser.parse_args()
 
 
-def stop_unless_in_use() -> bool:
+def stop_unless_in_use(context: str) -> bool:
     CACHE.mkdir(parents=True, exist_ok=True)
-    with (CACHE / "users.lock").open("w") as lock:
+    with (CACHE / f"{context}-users.lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             log("The private cluster stays up, because a test is running in it.")
             return False
-        private_cluster.stop()
+        PrivateCluster(context).stop()
         return True
 
 
 @contextmanager
 def open_cluster(context: str, *, keep: bool) -> Iterator[Cluster]:
     """Connect to a cluster. A private cluster that had to be started is stopped afterwards."""
-    if context != PRIVATE:
+    if context not in PRIVATE_LAYOUTS:
         with connect(context) as cluster:
             yield cluster
         return
     was_started = False
     try:
-        with (CACHE / "users.lock").open("w") as lock:
+        with (CACHE / f"{context}-users.lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_SH)
-            was_started = private_cluster.start()
+            was_started = PrivateCluster(context).start()
             with connect(context) as cluster:
                 yield cluster
     finally:
         if was_started and not keep:
-            stop_unless_in_use()
+            stop_unless_in_use(context)
 
 
 def choose_builder(context: str, *, use_buildah: bool) -> Builder:
-    if context == PRIVATE:
-        private_cluster.prepare()
+    if context in PRIVATE_LAYOUTS:
+        PrivateCluster(context).prepare()
         return OfflineBuilder()
     for program in ("kubectl", "helm", "buildah" if use_buildah else "docker"):
         if not is_installed(program):
@@ -94,6 +99,10 @@ def run_scenarios(options: argparse.Namespace) -> bool:
     parts = plan(options.layout, options.scenario)
     if not parts:
         sys.exit("None of these scenarios applies to these layouts. Choose another layout.")
+    if context not in PRIVATE_LAYOUTS:
+        parts = [part for part in parts if not part[2][0].changes_machines]
+        if not parts:
+            raise Unavailable("Scenarios that stop machines run only in the private cluster.")
     builder = choose_builder(context, use_buildah=options.buildah)
     builder.ostraka(REPOSITORY)
     with open_cluster(context, keep=options.keep) as cluster:
@@ -104,9 +113,9 @@ def run_scenarios(options: argparse.Namespace) -> bool:
     return all(result.has_passed for result in runner.results)
 
 
-def load_images() -> None:
+def load_images(context: str) -> None:
     builder = OfflineBuilder()
-    with connect(PRIVATE) as cluster:
+    with connect(context) as cluster:
         for prefix, image in (("", builder.ostraka(REPOSITORY)), ("etcd.", builder.etcd())):
             cluster.load(image)
             print(
@@ -122,14 +131,14 @@ def main() -> int:
             case "test":
                 return 0 if run_scenarios(options) else 1
             case "up":
-                private_cluster.prepare()
-                private_cluster.start()
+                PrivateCluster(options.context).prepare()
+                PrivateCluster(options.context).start()
             case "down":
-                return 0 if stop_unless_in_use() else 1
+                return 0 if stop_unless_in_use(options.context) else 1
             case "image":
-                load_images()
+                load_images(options.context)
             case "run":
-                command = [*private_cluster.enter(), *(options.program or ["bash"])]
+                command = [*PrivateCluster(options.context).enter(), *(options.program or ["bash"])]
                 os.execvp(command[0], command)
     except (Unavailable, CommandFailed) as error:
         print(error, file=sys.stderr)

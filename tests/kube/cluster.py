@@ -9,14 +9,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.kube import private_cluster
 from tests.kube.api import Api
 from tests.kube.images import Image
-from tests.kube.private_node import NODE_NAME
+from tests.kube.private_cluster import PrivateCluster
+from tests.kube.private_layout import IPV4, PRIVATE_LAYOUTS
 from tests.kube.programs import SEARCH_PATH, Unavailable, is_installed, log, run
 from tests.support.waiting import eventually
 
-PRIVATE = NODE_NAME
+PRIVATE = IPV4.context
 """The context name that selects the private cluster."""
 
 
@@ -37,6 +37,7 @@ class Cluster:
     context: str
     prefix: list[str]
     api: Api
+    private: PrivateCluster | None
 
     def kubectl(self, *arguments: str, stdin: str = "", timeout_seconds: float = 300) -> str:
         command = ("kubectl", f"--context={self.context}", *arguments)
@@ -50,6 +51,9 @@ class Cluster:
         """Make a locally built image available to the cluster's nodes."""
         if not image.is_local:
             return
+        if self.private:
+            self.private.load(image)
+            return
         nodes = self.api.request("/api/v1/nodes")["items"]
         if all(
             any(str(image) in known["names"] for known in node["status"].get("images", []))
@@ -57,9 +61,7 @@ class Cluster:
         ):
             return
         is_k3s = "k3s" in nodes[0]["status"]["nodeInfo"]["kubeletVersion"]
-        if self.context == PRIVATE:
-            command = ["ctr", "--namespace=k8s.io", "images", "import"]
-        elif self.context.startswith("kind-") and is_installed("kind"):
+        if self.context.startswith("kind-") and is_installed("kind"):
             name = self.context.removeprefix("kind-")
             command = ["kind", "load", "image-archive", f"--name={name}"]
         elif is_k3s and len(nodes) == 1 and is_installed("k3s"):
@@ -75,10 +77,11 @@ class Cluster:
 
 @contextmanager
 def connect(context: str) -> Iterator[Cluster]:
-    prefix = private_cluster.enter() if context == PRIVATE else []
+    private = PrivateCluster(context) if context in PRIVATE_LAYOUTS else None
+    prefix = private.enter() if private else []
     with tempfile.TemporaryDirectory() as directory:
         api = Api(Path(directory, "api.sock"))
-        cluster = Cluster(context, prefix, api)
+        cluster = Cluster(context, prefix, api, private)
         cluster.kubectl("get", "--raw=/version", timeout_seconds=60)
         command = ["kubectl", f"--context={context}", "proxy", f"--unix-socket={api.socket_path}"]
         with subprocess.Popen(

@@ -10,6 +10,7 @@ import itertools
 import json
 import os
 import random
+import socket
 import threading
 import time
 from collections.abc import Callable
@@ -18,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import botocore.session
+from botocore import exceptions
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
@@ -67,18 +69,19 @@ def round_trip(client: Any) -> bool:
     return bool(client.get_object(Bucket=BUCKET, Key="object")["Body"].read() == body)
 
 
-def is_unavailable(error: Exception) -> bool:
-    return (
-        isinstance(error, ClientError)
-        and error.response["ResponseMetadata"]["HTTPStatusCode"] == 503
-    )
+def classify(error: Exception) -> str:
+    """Return the HTTP status of a failure, `connection` if there was no response, or `other`."""
+    if isinstance(error, ClientError):
+        return str(error.response["ResponseMetadata"]["HTTPStatusCode"])
+    is_lost = isinstance(error, (exceptions.ConnectionError, exceptions.HTTPClientError))
+    return "connection" if is_lost else "other"
 
 
 class Load:
     def __init__(self) -> None:
         self.acknowledged: list[int] = []
         self.is_running = False
-        self.is_outage_expected = False
+        self.expected: list[str] = []
         self._numbers = itertools.count()
         self._state = threading.Condition()
         self._in_flight = 0
@@ -122,6 +125,7 @@ class Load:
 
     def _send(self, client: Any, operation: Callable[[Any, int], None], number: int) -> None:
         began, failure, is_expected = time.time(), "", False
+        expected_at_start = self.expected
         try:
             operation(client, number)
         except Exception as error:
@@ -131,7 +135,7 @@ class Load:
                 f"{error.__context__ or ''}"
             ).strip()
             print(failure)
-            is_expected = self.is_outage_expected and is_unavailable(error)
+            is_expected = classify(error) in (*expected_at_start, *self.expected)
         with self._state:
             self._seconds.append(time.time() - began)
             if is_expected:
@@ -167,7 +171,7 @@ def main() -> None:
         def do_POST(self) -> None:
             command = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
             load.is_running = command.get("is_running", load.is_running)
-            load.is_outage_expected = command.get("is_outage_expected", load.is_outage_expected)
+            load.expected = command.get("expected", load.expected)
             if command.get("read_back"):
                 load.read_back()
             if "targets" in command:
@@ -182,8 +186,11 @@ def main() -> None:
         def log_message(self, *_: object) -> None:
             """Log failed S3 requests only."""
 
+    class Server(ThreadingHTTPServer):
+        address_family = socket.AF_INET6 if ":" in os.environ["POD_IP"] else socket.AF_INET
+
     load.start()
-    ThreadingHTTPServer(("", 8080), Control).serve_forever()
+    Server(("", 8080), Control).serve_forever()
 
 
 if __name__ == "__main__":

@@ -1,50 +1,43 @@
 """Controls the pod that puts load on a release and evaluates the chart's alert rules."""
 
+import base64
 import json
 import time
 import urllib.parse
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from tests.kube import scraping
 from tests.kube.api import Resource
 from tests.kube.images import Image
+from tests.kube.private_layout import CLIENT_NODE, CLIENT_TAINT
 from tests.kube.release import CHART, FULL_NAME, Release, is_ready
 from tests.support.waiting import eventually
 
 POD = "observer"
+CA_FILE = "/files/ca.crt"
 SCRAPE_SECONDS = 5
 RECONNECT_SECONDS = 15
 """A request waits ten seconds for the records, which return five seconds after the database."""
-PROMETHEUS_CONFIG = {
-    "global": {
-        "scrape_interval": f"{SCRAPE_SECONDS}s",
-        "evaluation_interval": f"{SCRAPE_SECONDS}s",
-    },
-    "rule_files": ["/files/alerts.yaml"],
+
+
+def prometheus_config(monitors: Sequence[Resource]) -> Resource:
+    interval = f"{SCRAPE_SECONDS}s"
     # Debian's Prometheus has no Kubernetes service discovery.
-    "scrape_configs": [
-        {"job_name": "ostraka", "file_sd_configs": [{"files": ["/shared/targets.json"]}]}
-    ],
-}
+    discovery = {"file_sd_configs": [{"files": ["/shared/targets.json"]}]}
+    jobs = scraping.monitor_jobs(monitors, CA_FILE) or [{"job_name": "ostraka"}]
+    return {
+        "global": {"scrape_interval": interval, "evaluation_interval": interval},
+        "rule_files": ["/files/alerts.yaml"],
+        "scrape_configs": [job | discovery for job in jobs],
+    }
 
 
-def scrape_targets(pods: list[Resource]) -> list[Resource]:
-    """Return the running pods that have scrape annotations, in Prometheus's file format."""
-    return [
-        {
-            "targets": [f"{pod['status']['podIP']}:{port}"],
-            "labels": {"pod": pod["metadata"]["name"]},
-        }
-        for pod in pods
-        if (port := pod["metadata"].get("annotations", {}).get("prometheus.io/port"))
-        and pod["status"].get("phase") == "Running"
-        and pod["status"].get("podIP")
-    ]
-
-
-def manifests(ostraka: Image, prometheus: Image) -> Resource:
+def manifests(
+    release: Release, ostraka: Image, prometheus: Image, monitors: Sequence[Resource]
+) -> Resource:
     def root_key(variable: str, key: str) -> Resource:
         secret = {"name": f"{FULL_NAME}-root", "key": key}
         return {"name": variable, "valueFrom": {"secretKeyRef": secret}}
@@ -66,15 +59,21 @@ def manifests(ostraka: Image, prometheus: Image) -> Resource:
     files = {
         "load_client.py": Path(__file__).with_name("load_client.py").read_text(),
         "alerts.yaml": (CHART / "files/alerts.yaml").read_text(),
-        "prometheus.yaml": json.dumps(PROMETHEUS_CONFIG),
+        "prometheus.yaml": json.dumps(prometheus_config(monitors)),
     }
+    endpoint = f"{release.scheme}://{FULL_NAME}.{release.namespace}.svc:9000"
     environment = [
-        {"name": "S3_ENDPOINT", "value": f"http://{FULL_NAME}:9000"},
+        {"name": "S3_ENDPOINT", "value": endpoint},
+        {"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
         root_key("ACCESS_KEY", "access-key"),
         root_key("SECRET_KEY", "secret-key"),
     ]
+    if release.scheme == "https":
+        secret = release.api.request(f"{release.path('secrets')}/{FULL_NAME}-tls")
+        files["ca.crt"] = base64.b64decode(secret["data"]["ca.crt"]).decode()
+        environment.append({"name": "AWS_CA_BUNDLE", "value": CA_FILE})
     options = ["--config.file=/files/prometheus.yaml", "--storage.tsdb.path=/shared/tsdb"]
-    pod = {
+    pod: Resource = {
         "restartPolicy": "Never",
         "terminationGracePeriodSeconds": 1,
         "containers": [
@@ -88,6 +87,9 @@ def manifests(ostraka: Image, prometheus: Image) -> Resource:
             {"name": "shared", "emptyDir": {}},
         ],
     }
+    if release.cluster.private:
+        pod["nodeSelector"] = {"kubernetes.io/hostname": CLIENT_NODE}
+        pod["tolerations"] = [{"key": CLIENT_TAINT, "operator": "Exists"}]
     items = [
         {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": POD}, "data": files},
         {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": POD}, "spec": pod},
@@ -99,18 +101,23 @@ class Observer:
     def __init__(self, release: Release) -> None:
         self._release = release
         self._targets: list[Resource] = []
+        self._find_targets = scraping.annotated_targets
         self.is_started = False
 
-    def start(self, ostraka: Image, prometheus: Image) -> None:
+    def start(self, ostraka: Image, prometheus: Image, monitors: Sequence[Resource] = ()) -> None:
         """Create the pod, with the load paused."""
         release = self._release
-        release.kubectl("create", "--filename=-", stdin=json.dumps(manifests(ostraka, prometheus)))
+        if monitors:
+            services = release.api.request(release.path("services"))["items"]
+            self._find_targets = lambda pods: scraping.monitor_targets(monitors, services, pods)
+        objects = manifests(release, ostraka, prometheus, monitors)
+        release.kubectl("create", "--filename=-", stdin=json.dumps(objects))
         eventually(lambda: is_ready(release.pod(POD)), 300, "the observer pod did not start")
         self.is_started = True
         release.recorder.on_change(self._update_targets)
 
     def _update_targets(self, pods: list[Resource]) -> None:
-        if self.is_started and (targets := scrape_targets(pods)) != self._targets:
+        if self.is_started and (targets := self._find_targets(pods)) != self._targets:
             self.control(targets=targets)
             self._targets = targets
 
@@ -134,14 +141,14 @@ class Observer:
         self.control(is_running=True)
 
     @contextmanager
-    def expect_outage(self) -> Iterator[None]:
-        """Accept the status 503, but no other failure, in the block and shortly afterwards."""
-        self.control(is_outage_expected=True)
+    def expect_outage(self, *, loses_connections: bool = False) -> Iterator[None]:
+        """Accept the status 503 in the block and shortly afterwards, and maybe lost connections."""
+        self.control(expected=["503", "connection"] if loses_connections else ["503"])
         try:
             yield
             time.sleep(RECONNECT_SECONDS)
         finally:
-            self.control(is_outage_expected=False)
+            self.control(expected=[])
 
     def read_back(self) -> None:
         """Read every acknowledged object. Missing or wrong content counts as a failed request."""

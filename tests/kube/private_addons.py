@@ -9,9 +9,13 @@ from pathlib import Path
 from typing import NoReturn
 
 from tests.kube.api import Api, Resource
+from tests.kube.private_layout import PrivateLayout
 from tests.kube.programs import run
 
 PROVISIONER = "ostraka.test/loop"
+LOCAL_CLASS, NETWORK_CLASS = "local", "network"
+"""A local volume is bound to the node that first used it. A network volume follows its pod."""
+SELECTED_NODE = "volume.kubernetes.io/selected-node"
 VOLUME_BYTES = 2 << 30
 """The size of every volume, whatever its claim requests. The backing files are sparse."""
 COLLECTIONS = {
@@ -64,11 +68,11 @@ def port_numbers(rule: Resource, pod: Resource) -> list[str]:
 
 
 def firewall_rules(
-    policies: list[Resource], pods: list[Resource], namespaces: list[Resource]
+    policies: list[Resource], pods: list[Resource], namespaces: list[Resource], family: str
 ) -> Iterator[str]:
-    """Yield nftables rules for connections between pods.
+    """Yield nftables rules of the family `ip` or `ip6` for connections between pods.
 
-    The node, and pods whose address is not yet known, may connect to everything.
+    The nodes, and pods whose address is not yet known, may connect to everything.
     """
 
     def addresses(selected: list[Resource]) -> str:
@@ -87,21 +91,21 @@ def firewall_rules(
                 [pod for peer in rule["from"] for pod in select(peer)] if rule.get("from") else pods
             )
             for target in targets if sources else []:
-                flow = f"ip saddr {addresses(sources)} ip daddr {addresses([target])}"
+                flow = f"{family} saddr {addresses(sources)} {family} daddr {addresses([target])}"
                 yield from (
                     f"{flow} tcp dport {port} accept" for port in port_numbers(rule, target)
                 )
     if protected:
-        yield f"ip saddr {addresses(pods)} ip daddr {addresses(protected)} counter drop"
+        yield f"{family} saddr {addresses(pods)} {family} daddr {addresses(protected)} counter drop"
 
 
 class Addons:
-    def __init__(self, api: Api, directory: Path, node_name: str) -> None:
+    def __init__(self, api: Api, layout: PrivateLayout) -> None:
         self._api = api
-        self._directory = directory
-        self._node_name = node_name
+        self._directory = layout.state / "volumes"
+        self._family = "ip6" if layout.ip_version == 6 else "ip"
         self._resources: dict[str, dict[str, Resource]] = {kind: {} for kind in COLLECTIONS}
-        self._firewall = ""
+        self._firewalls: dict[tuple[Path, int], str] = {}
 
     def mirror(self, kind: str) -> None:
         resources = self._resources[kind] = {}
@@ -117,7 +121,7 @@ class Addons:
         for claim in self._all("claims"):
             directory = self._directory / f"pvc-{claim['metadata']['uid']}"
             annotations = claim["metadata"].get("annotations", {})
-            if "volume.kubernetes.io/selected-node" in annotations and not directory.exists():
+            if SELECTED_NODE in annotations and not directory.exists():
                 self._create_volume(claim, directory)
         for volume in self._all("volumes"):
             directory = self._directory / volume["metadata"]["name"]
@@ -135,7 +139,10 @@ class Addons:
         run("mkfs.ext4", "-q", "-m0", "-Elazy_itable_init,lazy_journal_init", backing_file)
         directory.mkdir()
         run("mount", "-o", "loop,noinit_itable", backing_file, directory)
-        node = {"key": "kubernetes.io/hostname", "operator": "In", "values": [self._node_name]}
+        storage_class = claim["spec"]["storageClassName"]
+        node: Resource = {"key": "kubernetes.io/hostname", "operator": "Exists"}
+        if storage_class == LOCAL_CLASS:
+            node |= {"operator": "In", "values": [claim["metadata"]["annotations"][SELECTED_NODE]]}
         volume = {
             "metadata": {
                 "name": directory.name,
@@ -144,7 +151,7 @@ class Addons:
             "spec": {
                 "capacity": claim["spec"]["resources"]["requests"],
                 "accessModes": claim["spec"]["accessModes"],
-                "storageClassName": "loop",
+                "storageClassName": storage_class,
                 "persistentVolumeReclaimPolicy": "Delete",
                 "local": {"path": str(directory)},
                 "claimRef": {key: claim["metadata"][key] for key in ("name", "namespace", "uid")},
@@ -154,16 +161,22 @@ class Addons:
         self._api.request(COLLECTIONS["volumes"], "POST", volume)
 
     def update_firewall(self) -> None:
-        rules = firewall_rules(self._all("policies"), self._all("pods"), self._all("namespaces"))
+        """Give every node the same rules. A node that restarts has a new network namespace."""
+        rules = firewall_rules(
+            self._all("policies"), self._all("pods"), self._all("namespaces"), self._family
+        )
+        chain = f"{self._family} policies ingress"
         firewall = (
-            "add table ip policies\n"
-            "add chain ip policies ingress { type filter hook forward priority -10; }\n"
-            "flush chain ip policies ingress\n"
-            "add rule ip policies ingress ct state != new accept\n"
-        ) + "".join(f"add rule ip policies ingress {rule}\n" for rule in rules)
-        if firewall != self._firewall:
-            run("nft", "--file", "-", stdin=firewall)
-            self._firewall = firewall
+            f"add table {self._family} policies\n"
+            f"add chain {chain} {{ type filter hook forward priority -10; }}\n"
+            f"flush chain {chain}\n"
+            f"add rule {chain} ct state != new accept\n"
+        ) + "".join(f"add rule {chain} {rule}\n" for rule in rules)
+        for path in Path("/run/netns").glob("*"):
+            namespace = (path, path.stat().st_ctime_ns)
+            if firewall != self._firewalls.get(namespace):
+                run("nsenter", f"--net={path}", "nft", "--file", "-", stdin=firewall)
+                self._firewalls[namespace] = firewall
 
 
 def repeat(step: Callable[[], None]) -> NoReturn:
@@ -175,17 +188,18 @@ def repeat(step: Callable[[], None]) -> NoReturn:
         time.sleep(0.5)
 
 
-def serve(api: Api, directory: Path, node_name: str) -> NoReturn:
-    storage_class = {
-        "metadata": {
-            "name": "loop",
-            "annotations": {"storageclass.kubernetes.io/is-default-class": "true"},
-        },
-        "provisioner": PROVISIONER,
-        "volumeBindingMode": "WaitForFirstConsumer",
-    }
-    api.request("/apis/storage.k8s.io/v1/storageclasses", "POST", storage_class)
-    addons = Addons(api, directory, node_name)
+def serve(api: Api, layout: PrivateLayout) -> NoReturn:
+    for name, is_default in ((LOCAL_CLASS, "true"), (NETWORK_CLASS, "false")):
+        storage_class = {
+            "metadata": {
+                "name": name,
+                "annotations": {"storageclass.kubernetes.io/is-default-class": is_default},
+            },
+            "provisioner": PROVISIONER,
+            "volumeBindingMode": "WaitForFirstConsumer",
+        }
+        api.request("/apis/storage.k8s.io/v1/storageclasses", "POST", storage_class)
+    addons = Addons(api, layout)
     for step in (addons.update_firewall, *(partial(addons.mirror, kind) for kind in COLLECTIONS)):
         threading.Thread(target=repeat, args=(step,)).start()
     repeat(addons.update_volumes)

@@ -1,23 +1,25 @@
-"""Starts, enters and stops a one-node Kubernetes cluster that leaves this machine's settings alone.
+"""Starts, enters and stops a Kubernetes cluster that leaves this machine's settings alone.
 
 The cluster has its own network, mount, PID, IPC, UTS and cgroup namespaces and no route to the
-outside. Its cgroups are children of the caller's, so the caller's limits apply to it.
+outside. Each node has another set of namespaces inside the cluster's. All cgroups are descendants
+of the caller's, so the caller's limits apply to them.
 """
 
-import errno
 import os
 import shutil
-import signal
-import subprocess
-import sys
-import threading
-from functools import partial
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.kube.images import OfflineBuilder
-from tests.kube.private_node import NODE_NAME, STATE, cgroup_hierarchies
+from tests.kube.images import PAUSE, Image, OfflineBuilder
+from tests.kube.private_layout import (
+    CLIENT_NODE,
+    DEFAULT_ZONE,
+    FIRST_NODES,
+    NODE_NAMES,
+    PRIVATE_LAYOUTS,
+)
+from tests.kube.private_sandbox import Sandbox, configure_network, own_cgroups
 from tests.kube.programs import (
-    REPOSITORY,
     SEARCH_PATH,
     CommandFailed,
     Unavailable,
@@ -28,149 +30,143 @@ from tests.kube.programs import (
     require_root_and_debian_packages,
     run,
 )
-from tests.support.waiting import eventually
 
-NODE_MODULE = "tests.kube.private_node"
 CPU_SHARES = 65536
 """The weight of 64 processes. On a busy machine, starved pods would fail their probes."""
+NODE_CPU_SHARES = 2048
 
 
-def prepare() -> None:
-    """Install what the cluster needs, or raise Unavailable."""
-    if not Path("/sys/fs/cgroup/cpu/cpu.shares").exists():
-        raise Unavailable(
-            "The private cluster needs Linux with cgroup v1. "
-            "Start a cluster with kind or k3s, and name it with CONTEXT=NAME."
-        )
-    require_root_and_debian_packages()
-    try:
-        run("unshare", "--mount", "--net", "--pid", "--cgroup", "--fork", "true")
-    except CommandFailed as error:
-        raise Unavailable(f"The private cluster needs to create namespaces: {error}") from error
-    require_etcd()
-    install_kubernetes()
+class PrivateCluster:
+    def __init__(self, context: str) -> None:
+        self.layout = PRIVATE_LAYOUTS[context]
+        self._sandbox = Sandbox(self.layout.state, "tests.kube.private_control_plane")
 
-
-def first_process() -> int | None:
-    """Return the ID of the cluster's first process, or None if the cluster is not running."""
-    try:
-        parent = int((STATE / "pid").read_text())
-        if NODE_MODULE not in Path(f"/proc/{parent}/cmdline").read_text():
-            return None
-        return int(Path(f"/proc/{parent}/task/{parent}/children").read_text())
-    except (FileNotFoundError, ProcessLookupError, ValueError):
-        return None
-
-
-def enter() -> list[str]:
-    """Return the prefix that runs a command in the cluster, where service names resolve."""
-    pid = first_process()
-    if pid is None:
-        raise Unavailable("The private cluster is not running. Run: python -m tests.kube up")
-    return [
-        *_join_cgroups(),
-        "nsenter", f"--target={pid}", "--mount", "--net", "--pid", "--uts", "--ipc", "--cgroup",
-        "env", f"--chdir={Path.cwd()}", f"PATH={SEARCH_PATH}", f"HOME={STATE / 'home'}",
-        f"KUBECONFIG={STATE / 'kubeconfig'}", "AWS_EC2_METADATA_DISABLED=true",
-    ]  # fmt: skip
-
-
-def start() -> bool:
-    """Start the cluster unless it is running, and return whether it was started."""
-    with cache_lock("cluster"):
-        if first_process() is not None:
-            return False
-        pause = OfflineBuilder().pause()
-        _delete_state()
-        log(f"starting the private cluster; its logs are in {STATE / 'log'}")
-        (STATE / "log").mkdir(parents=True)
-        STATE.chmod(0o700)
-        _create_cgroups()
-        with (STATE / "log/node").open("w") as output:
-            process = subprocess.Popen(
-                [
-                    *_join_cgroups(),
-                    "unshare", "--mount", "--net", "--pid", "--uts", "--ipc", "--cgroup",
-                    "--fork", "--kill-child", "--mount-proc",
-                    sys.executable, "-u", "-m", NODE_MODULE, str(pause), require_etcd(),
-                ],
-                cwd=REPOSITORY,
-                env={**os.environ, "PATH": SEARCH_PATH},
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                start_new_session=True,
-            )  # fmt: skip
-        # The cluster outlives this function. The thread collects its exit status when it stops.
-        threading.Thread(target=process.wait, daemon=True).start()
-        (STATE / "pid").write_text(str(process.pid))
+    def prepare(self) -> None:
+        """Install what the cluster needs, or raise Unavailable."""
+        if not Path("/sys/fs/cgroup/cpu/cpu.shares").exists():
+            raise Unavailable(
+                "The private cluster needs Linux with cgroup v1. "
+                "Start a cluster with kind or k3s, and name it with CONTEXT=NAME."
+            )
+        if self.layout.ip_version == 6 and not Path("/proc/net/if_inet6").exists():
+            raise Unavailable(f"The cluster {self.layout.context} needs a kernel with IPv6.")
+        require_root_and_debian_packages()
         try:
-            eventually(lambda: (STATE / "started").exists() or process.poll() is not None, 600)
-            assert process.poll() is None, (STATE / "log/node").read_text()
-            run(*enter(), "ctr", "--namespace=k8s.io", "images", "import", pause.archive)
-            for condition in ("create", "condition=Ready"):
-                run(*enter(), "kubectl", "wait", f"--for={condition}", f"node/{NODE_NAME}",
-                    "--timeout=100s")  # fmt: skip
-        except BaseException:
-            _kill()
-            raise
-        return True
+            run("unshare", "--mount", "--net", "--pid", "--cgroup", "--fork", "true")
+        except CommandFailed as error:
+            raise Unavailable(f"The private cluster needs to create namespaces: {error}") from error
+        require_etcd()
+        install_kubernetes()
 
+    def enter(self) -> list[str]:
+        """Return the prefix that runs a command in the cluster, where service names resolve."""
+        if self._sandbox.first_process() is None:
+            raise Unavailable("The private cluster is not running. Run: python -m tests.kube up")
+        return [
+            *self._sandbox.enter(), "env", f"--chdir={Path.cwd()}", f"PATH={SEARCH_PATH}",
+            f"HOME={self.layout.state / 'home'}", f"KUBECONFIG={self.layout.kubeconfig}",
+            "AWS_EC2_METADATA_DISABLED=true",
+        ]  # fmt: skip
 
-def stop() -> None:
-    """Stop the cluster and delete its state. Tools and images stay cached."""
-    with cache_lock("cluster"):
-        _delete_state()
+    def start(self) -> bool:
+        """Start the cluster unless it is running, and return whether it was started."""
+        state = self.layout.state
+        with cache_lock(self.layout.context):
+            if self._sandbox.first_process() is not None:
+                return False
+            OfflineBuilder().pause()
+            self._delete_state()
+            log(f"starting the private cluster; its logs are in {state}")
+            state.mkdir(mode=0o700)
+            name = f"ostraka-{self.layout.context}-{os.getpid()}"
+            try:
+                self._sandbox.create_cgroups([path / name for path in own_cgroups()], CPU_SHARES)
+                self._sandbox.start(["unshare", "--net"], self.layout.context, require_etcd())
+                # `ip netns` prepares its directory at the first call, which must run alone.
+                self.start_node(FIRST_NODES[0])
+                with ThreadPoolExecutor(len(FIRST_NODES)) as pool:
+                    list(pool.map(self.start_node, FIRST_NODES[1:]))
+            except BaseException:
+                self._sandbox.kill()
+                raise
+            return True
 
+    def stop(self) -> None:
+        """Stop the cluster and delete its state. Tools and images stay cached."""
+        with cache_lock(self.layout.context):
+            self._delete_state()
 
-def _kill() -> None:
-    # When the first process ends, the kernel ends the others and removes their mounts and links.
-    if pid := first_process():
-        os.kill(pid, signal.SIGKILL)
-        eventually(lambda: not Path(f"/proc/{pid}").exists(), 120, "the cluster did not stop")
-    for cgroup in _cgroups():
-        for directory, _, _ in os.walk(cgroup, topdown=False):
-            # `unshare` is outside the PID namespace, and exits only after the first process.
-            eventually(partial(_try_remove_cgroup, directory), 60, f"{directory} is still in use")
+    def _delete_state(self) -> None:
+        self._sandbox.kill()
+        if self.layout.state.exists():
+            shutil.rmtree(self.layout.state)
 
+    def _node(self, name: str) -> Sandbox:
+        return Sandbox(self.layout.node_directory(name), "tests.kube.private_node")
 
-def _try_remove_cgroup(directory: str) -> bool:
-    try:
-        Path(directory).rmdir()
-    except OSError as error:
-        if error.errno != errno.EBUSY:
-            raise
-        return False
-    return True
+    def nodes(self) -> list[str]:
+        """Return the names of the nodes, including killed ones."""
+        return [name for name in NODE_NAMES if self._node(name).directory.exists()]
 
+    def workers(self) -> list[str]:
+        return [name for name in self.nodes() if name != CLIENT_NODE]
 
-def _delete_state() -> None:
-    _kill()
-    if STATE.exists():
-        shutil.rmtree(STATE)
+    def unused_node_name(self) -> str:
+        return next(name for name in NODE_NAMES if name not in self.nodes())
 
+    def is_running(self, node: str) -> bool:
+        return self._node(node).first_process() is not None
 
-def _cgroups() -> list[str]:
-    record = STATE / "cgroups"
-    return record.read_text().splitlines() if record.exists() else []
+    def start_node(self, name: str, zone: str = DEFAULT_ZONE) -> None:
+        """Start a new node, or a killed one with its files, and wait until it is ready."""
+        node, prefix = self._node(name), self.enter()
+        node.directory.mkdir(exist_ok=True)
+        node.create_cgroups([path / name for path in self._sandbox.cgroups()], NODE_CPU_SHARES)
+        # The other nodes remember the MAC address of a node that restarts.
+        address = f"02:00:00:00:01:{NODE_NAMES.index(name):02x}"
+        configure_network(
+            f"netns add {name}",
+            f"link add {name} type veth peer name eth0 address {address} netns {name}",
+            f"link set {name} master lan up",
+            prefix=prefix,
+        )
+        wrapper = [*self._sandbox.enter_namespaces(), "nsenter", f"--net=/run/netns/{name}"]
+        node.start(wrapper, self.layout.context, name, zone, str(PAUSE))
+        self._import(name, PAUSE.archive)
+        if name != CLIENT_NODE:
+            for archive in self._imported(CLIENT_NODE):
+                if archive.exists():
+                    self._import(name, archive)
+        for condition in ("create", "condition=Ready"):
+            arguments = ("wait", f"--for={condition}", f"node/{name}", "--timeout=100s")
+            run("kubectl", *arguments, prefix=prefix)
 
+    def kill_node(self, name: str) -> None:
+        """Stop a node as a power failure would, so that its peers see no connection close."""
+        configure_network(f"link delete {name}", f"netns delete {name}", prefix=self.enter())
+        self._node(name).kill()
 
-def _create_cgroups() -> None:
-    for hierarchy in cgroup_hierarchies():
-        if not (hierarchy.mount_point / "cgroup.procs").exists():
-            continue
-        parent = hierarchy.mount_point / hierarchy.own_cgroup.lstrip("/")
-        cgroup = parent / f"ostraka-kube-{os.getpid()}"
-        cgroup.mkdir()
-        with (STATE / "cgroups").open("a") as record:
-            print(cgroup, file=record)
-        if (cgroup / "cpu.shares").exists():
-            (cgroup / "cpu.shares").write_text(str(CPU_SHARES))
-        for name in ("cpuset.cpus", "cpuset.mems"):
-            if (cgroup / name).exists():
-                (cgroup / name).write_text((parent / name).read_text())
+    def delete_node(self, name: str) -> None:
+        """Kill a node and delete its files. Kubernetes is not told."""
+        if self.is_running(name):
+            self.kill_node(name)
+        shutil.rmtree(self._node(name).directory)
 
+    def load(self, image: Image) -> None:
+        """Import an image on the running nodes. Nodes that start later also get it."""
+        nodes = list(filter(self.is_running, self.nodes()))
+        with ThreadPoolExecutor(len(nodes)) as pool:
+            list(pool.map(lambda name: self._import(name, image.archive), nodes))
 
-def _join_cgroups() -> list[str]:
-    script = 'while read -r cgroup; do echo $$ >"$cgroup/cgroup.procs"; done <"$0" && exec "$@"'
-    return ["sh", "-ec", script, str(STATE / "cgroups")]
+    def _imported(self, node: str) -> list[Path]:
+        record = self._node(node).directory / "images"
+        return list(map(Path, record.read_text().splitlines())) if record.exists() else []
+
+    def _import(self, name: str, archive: Path) -> None:
+        if archive in self._imported(name):
+            return
+        node = self._node(name)
+        command = ("ctr", "--namespace=k8s.io", "images", "import", archive)
+        run(*command, prefix=node.enter(), timeout_seconds=900)
+        with (node.directory / "images").open("a") as record:
+            print(archive, file=record)

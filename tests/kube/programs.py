@@ -47,6 +47,10 @@ class Unavailable(Exception):
 class CommandFailed(Exception):
     """A program failed or timed out. The message has its command line and output."""
 
+    def __init__(self, message: str, stdout: str = "") -> None:
+        super().__init__(message)
+        self.stdout = stdout
+
 
 def log(text: str) -> None:
     """Print a line of progress. Times are in UTC, like those in the logs of pods."""
@@ -76,7 +80,9 @@ def run(
         raise CommandFailed(f"{line} did not finish in {timeout_seconds:.0f} s") from error
     if result.returncode:
         output = (result.stdout[-2000:] + result.stderr[-2000:]).strip()
-        raise CommandFailed(f"{line} exited with status {result.returncode}:\n{output}")
+        raise CommandFailed(
+            f"{line} exited with status {result.returncode}:\n{output}", result.stdout
+        )
     return result.stdout
 
 

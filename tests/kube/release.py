@@ -5,12 +5,16 @@ import re
 import secrets
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
+
+import yaml  # type: ignore[import-untyped]
 
 from tests.kube.api import ApiError, Resource
 from tests.kube.cluster import Cluster
 from tests.kube.images import Image
 from tests.kube.programs import REPOSITORY, CommandFailed
 from tests.kube.recorder import Recorder
+from tests.kube.secret_watch import SecretWatch
 from tests.support.waiting import eventually
 
 CHART = REPOSITORY / "helm/ostraka"
@@ -20,6 +24,8 @@ SELECTOR = f"app.kubernetes.io/instance={NAME}"
 COMPONENT = "app.kubernetes.io/component"
 SERVERS = ("node", "gateway", "keeper", "etcd", "console", "store")
 PARITY = 2
+MACHINES = 3
+"""The number of machines that the private cluster has for the chart's pods."""
 WAIT_SECONDS = 900
 CPU_REQUESTS = {"etcd": "100m", "gateway": "50m"}
 """Requests are also CPU weights. Pods that are starting must not make etcd miss its heartbeats."""
@@ -94,9 +100,12 @@ class Release:
         self.layout = layout
         self.api = cluster.api
         self.namespace = f"ostraka-test-{layout.name}-{secrets.token_hex(2)}"
-        self._cluster = cluster
+        self.cluster = cluster
         self.api.request("/api/v1/namespaces", "POST", {"metadata": {"name": self.namespace}})
         self.recorder = Recorder(self.api, self.namespace, results / self.namespace)
+        self.secret_watch = SecretWatch(self.api, self.path("secrets"))
+        self.scheme = "http"
+        """The scheme of the S3 port, and of the admin ports of gateways."""
 
     @property
     def front(self) -> str:
@@ -110,14 +119,19 @@ class Release:
     def path(self, kind: str, group: str = "") -> str:
         return f"{f'/apis/{group}' if group else '/api'}/v1/namespaces/{self.namespace}/{kind}"
 
-    def kubectl(self, *arguments: str, stdin: str = "") -> str:
+    def kubectl(self, *arguments: str, stdin: str = "", timeout_seconds: float = 300) -> str:
         self.recorder.note(f"$ kubectl {' '.join(arguments)}")
-        return self._cluster.kubectl(f"--namespace={self.namespace}", *arguments, stdin=stdin)
+        return self.cluster.kubectl(
+            f"--namespace={self.namespace}",
+            *arguments,
+            stdin=stdin,
+            timeout_seconds=timeout_seconds,
+        )
 
     def helm(self, *arguments: str, stdin: str = "") -> str:
         self.recorder.note(f"$ helm {' '.join(arguments)}")
         options = (f"--namespace={self.namespace}", "--timeout=10m")
-        return self._cluster.helm(*arguments, *options, stdin=stdin)
+        return self.cluster.helm(*arguments, *options, stdin=stdin)
 
     def admin(self, *arguments: str, pod: str = "") -> str:
         """Run `ostraka admin` in the given pod, or in one that serves S3."""
@@ -126,8 +140,24 @@ class Release:
         )
         return self.kubectl("exec", pod, "--", "ostraka", "admin", *arguments, *self._store_option)
 
+    def admin_json(self, *arguments: str) -> Any:
+        """Return the JSON output of `ostraka admin`, also if its exit status reports a problem."""
+        try:
+            return json.loads(self.admin(*arguments, "--json"))
+        except CommandFailed as error:
+            if not error.stdout.startswith("{"):
+                raise
+            return json.loads(error.stdout)
+
     def install(self, chart: Path, values: Resource) -> None:
         self.helm("install", NAME, str(chart), "--values=-", stdin=json.dumps(values))
+
+    def render(self, chart: Path, values: Resource) -> list[Resource]:
+        """Return the objects of `helm template`, which does not look at the cluster."""
+        arguments = ("template", NAME, str(chart), "--skip-tests", "--values=-")
+        return list(
+            filter(None, yaml.safe_load_all(self.helm(*arguments, stdin=json.dumps(values))))
+        )
 
     def upgrade(self, *settings: str) -> None:
         """Start an upgrade to the current chart, with settings of the form `key=value`."""
@@ -163,7 +193,8 @@ class Release:
         wanted = {"ostraka_remaining_tolerance": PARITY, "ostraka_repairs_pending": 0}
         pods = self.pods(self.front)
         for pod in pods:
-            path = f"{self.path('pods')}/{pod['metadata']['name']}:9001/proxy/metrics"
+            port = f"{self.scheme}:{pod['metadata']['name']}:9001"
+            path = f"{self.path('pods')}/{port}/proxy/metrics"
             try:
                 metrics = b"".join(self.api.lines(path, timeout_seconds=30)).decode()
             except (ApiError, TimeoutError):
@@ -203,6 +234,7 @@ class Release:
     def delete(self) -> None:
         """Delete the namespace and the release's cluster-wide resources."""
         self.recorder.stop()
+        self.secret_watch.stop()
         # Without Helm's ownership annotation, the label could match somebody else's release.
         for kind in ("clusterrolebindings", "clusterroles"):
             path = f"/apis/rbac.authorization.k8s.io/v1/{kind}"
@@ -213,9 +245,9 @@ class Release:
                 if owner == self.namespace:
                     self.api.request(f"{path}/{item['metadata']['name']}", "DELETE")
         options = (f"--namespace={self.namespace}", "--all", "--wait=false")
-        self._cluster.kubectl("delete", "statefulsets,deployments,jobs,cronjobs", *options)
-        self._cluster.kubectl("delete", "pods", "--now", *options)
+        self.cluster.kubectl("delete", "statefulsets,deployments,jobs,cronjobs", *options)
+        self.cluster.kubectl("delete", "pods", "--now", *options)
         # While a pod remains, Kubernetes would wait for half of its grace period before a retry.
         pods = self.path("pods")
         eventually(lambda: not self.api.request(pods)["items"], WAIT_SECONDS, "pods do not stop")
-        self._cluster.kubectl("delete", "namespace", self.namespace, "--wait=false")
+        self.cluster.kubectl("delete", "namespace", self.namespace, "--wait=false")

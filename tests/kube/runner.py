@@ -1,4 +1,4 @@
-"""Runs scenarios on a layout, and judges each by its requests, alerts and damage reports."""
+"""Runs scenarios on a layout, and judges each by its requests, alerts, damage reports and secrets."""
 
 import math
 import shutil
@@ -8,13 +8,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from tests.kube import machines
 from tests.kube.api import ApiError
 from tests.kube.cluster import Cluster
 from tests.kube.images import Builder, release_source
 from tests.kube.observer import Observer
 from tests.kube.programs import REPOSITORY, CommandFailed, log
 from tests.kube.release import CHART, PARITY, Layout, Release
-from tests.kube.scenarios import CURRENT, NOTHING, Scenario, Site, Version
+from tests.kube.scenarios import CURRENT, NOTHING, Scenario
+from tests.kube.site import Site, Version
 
 STRIPE_WIDTH = 6
 DAMAGE_METRICS = ("ostraka_drive_quarantined_shards", "ostraka_scrub_damaged_shards_total")
@@ -42,7 +44,11 @@ class Result:
             f"{'ok' if self.has_passed else 'FAILED':6} {self.layout:8} {self.name:31} "
             f"{self.seconds:4.0f} s, {self.requests:5} requests, "
             f"{len(self.failed_requests):3} failed, slowest {self.slowest_seconds:.1f} s"
-        ) + (f", {self.rejected_requests} got an expected 503" if self.rejected_requests else "")
+        ) + (
+            f", {self.rejected_requests} failed in an expected outage"
+            if self.rejected_requests
+            else ""
+        )
 
 
 def allowed_alerts(scenario: Scenario, layout: Layout) -> set[str]:
@@ -86,7 +92,7 @@ class Runner:
         version = Version(CHART, self._image) if is_current else self._released_version(needs)
         remaining = list(scenarios)
         while remaining:
-            with self._new_site(layout) as site:
+            with self._new_site(layout, restores_machines=scenarios[0].changes_machines) as site:
                 self._run_on_site(site, version, remaining)
 
     def _released_version(self, commit: str) -> Version:
@@ -96,7 +102,7 @@ class Runner:
         return version
 
     @contextmanager
-    def _new_site(self, layout: Layout) -> Iterator[Site]:
+    def _new_site(self, layout: Layout, *, restores_machines: bool) -> Iterator[Site]:
         postgres = self._builder.postgres() if layout.has_database else None
         if postgres:
             self._cluster.load(postgres)
@@ -109,6 +115,8 @@ class Runner:
             )
         finally:
             if not self._keep:
+                if restores_machines:
+                    machines.restore(release)
                 release.delete()
         if not self._keep and all(result.has_passed for result in self.results[first:]):
             shutil.rmtree(release.recorder.directory)
@@ -116,7 +124,8 @@ class Runner:
     def _run_on_site(self, site: Site, version: Version, remaining: list[Scenario]) -> None:
         """Run and remove scenarios from the list until it is empty or one is aborted."""
         if remaining[0].needs != NOTHING:
-            setup = Scenario("(setup)", lambda site: site.install(version), is_clean=False)
+            install = remaining[0].setup
+            setup = Scenario("(setup)", lambda site: install(site, version), is_clean=False)
             if self._run_scenario(site, setup).is_aborted:
                 log(f"not run: {', '.join(scenario.name for scenario in remaining)}")
                 remaining.clear()
@@ -134,6 +143,7 @@ class Runner:
             if site.observer.is_started:
                 site.settle()
                 result.problems += monitoring_problems(site, scenario, began)
+                result.problems += site.release.secret_watch.take_changes()
 
         return self._measure(site, scenario.name, steps)
 

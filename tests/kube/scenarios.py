@@ -9,14 +9,12 @@ import tomllib
 from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from secrets import token_hex
 
-from tests.kube import database, history
+from tests.kube import dashboards, database, history, machines, secured, syncs
 from tests.kube.api import Resource
-from tests.kube.images import Image
-from tests.kube.observer import Observer
-from tests.kube.programs import REPOSITORY, CommandFailed
+from tests.kube.private_layout import url_host
+from tests.kube.programs import REPOSITORY
 from tests.kube.release import (
     CHART,
     FULL_NAME,
@@ -26,59 +24,15 @@ from tests.kube.release import (
     SERVERS,
     WAIT_SECONDS,
     Release,
-    chart_values,
     is_ready,
     is_terminating,
 )
-from tests.support.releases import LAST_RELEASE, RELEASES
+from tests.kube.site import Site, Version, identities, require_replaced, retry, retry_admin
+from tests.support.releases import LAST_RELEASE, RELEASES, ROLLBACK_RELEASE
 from tests.support.waiting import eventually
 
-RETRY_SECONDS = 300
 NOTHING, CURRENT = "nothing", "current"
 OLDER_RELEASE = RELEASES[-2]
-
-
-@dataclass(frozen=True)
-class Version:
-    chart: Path
-    image: Image
-
-
-@dataclass(frozen=True)
-class Site:
-    """A release, the pod that observes it, and the images to use."""
-
-    release: Release
-    observer: Observer
-    image: Image
-    etcd: Image | None
-    prometheus: Image
-    postgres: Image | None
-
-    def install(self, version: Version) -> None:
-        release = self.release
-        values = chart_values(release.layout, version.image, self.etcd)
-        if self.postgres:
-            database.start(release, self.postgres)
-            values["postgresql"] = database.CHART_VALUES
-        release.install(version.chart, values)
-        self.observer.start(self.image, self.prometheus)
-        release.wait_for_rollout()
-        self.observer.resume()
-        eventually(self.observer.is_scraping, 120, "Prometheus does not scrape the store")
-        if self.postgres:
-            eventually(
-                lambda: bool(self.observer.query("ostraka_postgres_in_use == 1")),
-                120,
-                "the records are not in PostgreSQL",
-            )
-
-    def settle(self) -> None:
-        """Wait until all pods are ready and the store is healthy, with the load running."""
-        self.release.wait_for_rollout()
-        # Ready pods are not proof: gateways may not be able to reach them yet.
-        self.observer.wait_for_requests(20)
-        eventually(self.release.is_healthy, WAIT_SECONDS, "full redundancy did not return")
 
 
 @dataclass(frozen=True)
@@ -87,7 +41,8 @@ class Scenario:
 
     `layouts` are those that can affect the outcome. `needs` is what must be installed beforehand:
     NOTHING, CURRENT or the commit of a release. `is_clean` means that the steps harm no drive and
-    involve no earlier release, so that no shard may be reported as damaged.
+    involve no earlier release, so that no shard may be reported as damaged. `setup` installs what
+    the scenario needs. A scenario that `changes_machines` runs only in a private cluster.
     """
 
     name: str
@@ -96,49 +51,8 @@ class Scenario:
     needs: str = CURRENT
     is_clean: bool = True
     loses_node: bool = False
-
-
-def identities(pods: list[Resource]) -> set[tuple[str, str, int]]:
-    """Return a value for each pod that changes if the pod is replaced or a container restarts."""
-    return {
-        (
-            pod["metadata"]["name"],
-            pod["metadata"]["uid"],
-            sum(item["restartCount"] for item in pod["status"].get("containerStatuses", [])),
-        )
-        for pod in pods
-    }
-
-
-def require_replaced(release: Release, before: list[Resource]) -> None:
-    release.wait_for_rollout()
-    remaining = identities(before) & identities(release.recorder.pods())
-    assert not remaining, f"pods were not replaced: {sorted(name for name, _, _ in remaining)}"
-
-
-def retry(release: Release, command: Callable[[], object], rejection: str = "") -> None:
-    """Repeat a command while it fails with this text, as an operator would who is told to wait."""
-    errors = []
-
-    def is_accepted() -> bool:
-        try:
-            command()
-        except CommandFailed as error:
-            if rejection not in str(error):
-                raise
-            errors.append(str(error))
-            release.recorder.note(errors[-1].partition("\n")[2])
-            return False
-        return True
-
-    try:
-        eventually(is_accepted, RETRY_SECONDS)
-    except AssertionError:
-        raise AssertionError(f"still rejected after {RETRY_SECONDS} s: {errors[-1]}") from None
-
-
-def retry_admin(release: Release, *arguments: str, pod: str = "") -> None:
-    retry(release, lambda: release.admin(*arguments, pod=pod))
+    setup: Callable[[Site, Version], None] = Site.install
+    changes_machines: bool = False
 
 
 def list_drives(release: Release) -> list[Resource]:
@@ -175,7 +89,7 @@ def run_image(site: Site) -> None:
     version = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["version"]
     assert release.kubectl("exec", name, "--", "ostraka", "--version").split()[-1] == version
     address = release.api.request(f"{release.path('pods')}/{name}")["status"]["podIP"]
-    login = (f"http://{address}:9000", *keys.values())
+    login = (f"http://{url_host(address)}:9000", *keys.values())
     assert site.observer.evaluate(f"round_trip(connect(*{login}))"), "the object has changed"
     release.kubectl("delete", "pod", name)
 
@@ -368,6 +282,11 @@ ON_ETCD = ("3x4", "6x2")
 CLUSTERS = (*ON_ETCD, *POSTGRES)
 from_last_release = partial(Scenario, needs=LAST_RELEASE, is_clean=False)
 from_older_release = partial(Scenario, needs=OLDER_RELEASE, is_clean=False)
+on_machines = partial(Scenario, layouts=("3x4",), loses_node=True, changes_machines=True)
+on_network_volumes = partial(on_machines, setup=machines.install_on_network_volumes)
+with_tls = partial(Scenario, layouts=("3x4",), setup=secured.install)
+with_secrets = partial(Scenario, layouts=("3x4",), setup=syncs.install_with_helm)
+from_rollback_release = partial(with_secrets, needs=ROLLBACK_RELEASE, is_clean=False)
 
 STAGES = {
     "restarts": (
@@ -390,6 +309,28 @@ STAGES = {
         Scenario("scale-nodes", scale_nodes, CLUSTERS),
         Scenario("replace-volumes", replace_volumes, CLUSTERS, is_clean=False, loses_node=True),
     ),
+    "local-volumes": (
+        on_machines("drain-machines", machines.drain_each),
+        on_machines("power-failure", machines.cut_power, is_clean=False),
+        on_machines("replace-machine", machines.replace_with_volumes, is_clean=False),
+    ),
+    "network-volumes": (
+        on_network_volumes("move-to-new-machine", machines.move_to_new_machine),
+        on_network_volumes("dead-machine", machines.replace_dead_machine, is_clean=False),
+    ),
+    "zones": (on_machines("two-zones", machines.drain_each, setup=machines.install_in_two_zones),),
+    "tls": (
+        with_tls("tls-helm-test", helm_test),
+        with_tls("tls-defragment-etcd", secured.defragment_etcd),
+        with_tls("tls-snapshot-etcd", secured.snapshot_etcd),
+        with_tls("tls-dashboards", dashboards.check),
+        with_tls("tls-rollout-restart", rollout_restart),
+    ),
+    "syncs": (with_secrets("sync", syncs.sync_repeatedly, setup=syncs.install_with_sync),),
+    "synced-release": (
+        from_rollback_release("sync-upgrade", syncs.sync_repeatedly, setup=syncs.install_with_sync),
+    ),
+    "rollback": (from_rollback_release("rollback", syncs.roll_back, layouts=("3x4", *SINGLE)),),
     "last-release": (
         from_last_release("upgrade", with_history(upgrade), CLUSTERS),
         from_last_release(

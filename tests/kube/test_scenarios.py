@@ -9,22 +9,30 @@ import pytest
 
 from tests.kube.__main__ import EXIT_UNAVAILABLE
 from tests.kube.cluster import PRIVATE, choose_context
+from tests.kube.private_layout import IPV6
 from tests.kube.programs import REPOSITORY, Unavailable
 from tests.kube.release import LAYOUTS
 from tests.kube.scenarios import SCENARIO_NAMES, plan
 
 PARTS = [
-    pytest.param(layout, [scenario.name for scenario in scenarios], id=f"{layout}-{stage}")
+    pytest.param("", layout, [scenario.name for scenario in scenarios], id=f"{layout}-{stage}")
     for layout, stage, scenarios in plan(LAYOUTS, SCENARIO_NAMES)
+]
+ON_IPV6 = [
+    pytest.param(IPV6.context, "3x4", ["install", "helm-test", "rollout-restart"], id="3x4-ipv6"),
+    pytest.param(IPV6.context, "single", ["install", "helm-test"], id="single-ipv6"),
 ]
 
 
 @pytest.mark.kube
 @pytest.mark.resumed_alone
 @pytest.mark.timeout(2 * 3600)
-@pytest.mark.parametrize(("layout", "scenarios"), PARTS)
-def test_the_chart_passes_every_scenario(layout: str, scenarios: list[str]) -> None:
-    context = os.environ.get("CONTEXT", "")
+@pytest.mark.parametrize(("context", "layout", "scenarios"), PARTS + ON_IPV6)
+def test_the_chart_passes_every_scenario(context: str, layout: str, scenarios: list[str]) -> None:
+    named = os.environ.get("CONTEXT", "")
+    if context and named not in ("", PRIVATE):
+        pytest.skip("this part needs a private cluster")
+    context = context or named
     command = [sys.executable, "-m", "tests.kube", "test", "--context", context, "--layout", layout]
     command += ["--scenario", *scenarios]
     with subprocess.Popen(command, cwd=REPOSITORY, stderr=subprocess.PIPE, text=True) as process:
