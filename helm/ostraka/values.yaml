@@ -378,8 +378,8 @@ node:
   # Number of storage nodes. Each should have its own machine.
   replicas: 6
   # Number of machines for the storage nodes. While fewer exist, a pod waits instead of sharing a
-  # machine. If null, Helm counts the machines. `helm template` and Argo CD cannot, and use the
-  # fewest that survive the loss of one, so with them set this (to 1 to allow any number).
+  # machine. If null, Helm counts the machines. `helm template` and Argo CD cannot, so set
+  # this with them. 1 allows any number.
   machines: null
   drives:
     # Number of drives per storage node, each with its own volume.
@@ -511,8 +511,7 @@ etcd:
   # Number of members: 1, 3 or 5. Additional members join the running cluster. Before you lower the
   # number, remove the members from etcd (see `ops/docs/kubernetes.md`).
   replicas: 3
-  # Number of machines for the members, like `node.machines`. If null, `helm template` and Argo CD
-  # use 3.
+  # Number of machines for the members, like `node.machines`.
   machines: null
   # Maximum size of the database in bytes. etcd recommends at most 8 GiB. The alert
   # OstrakaEtcdHeadroom compares the size with this quota.

@@ -28,6 +28,7 @@ SETS = {
     },
     "openshift": {"podSecurity": dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup"))},
     "local": yaml.safe_load((CHART / "values-local.yaml").read_text()),
+    "three-machines": {**CLUSTER, "node": {"machines": 3}, "etcd": {"machines": 3}},
     "one-member": {**CLUSTER, "etcd": {"replicas": 1}},
     "unscraped": {"monitoring": {"scrapeAnnotations": False}},
     "common": ACCEPTED["cluster-full"] | {"node": {}, "extraObjects": []},
@@ -199,16 +200,17 @@ def test_common_labels_and_annotations_are_on_every_resource(rendered: dict[str,
         assert values["commonAnnotations"].items() <= manifest["metadata"]["annotations"].items()
 
 
-def test_pods_wait_for_a_machine_instead_of_sharing_one(rendered: dict[str, Any]) -> None:
-    """Without a view of the cluster, they wait for as many machines as survive the loss of one."""
-    for name, called, machines in (
-        ("cluster", "pots-ostraka-node", 3),
-        ("cluster", "pots-ostraka-etcd", 3),
-        ("cluster-small", "jar-node", None),
+def test_pods_wait_for_a_machine_only_if_their_number_is_known(rendered: dict[str, Any]) -> None:
+    """A guess would leave pods Pending on fewer machines. A cordoned machine must then count."""
+    for name, called, expected in (
+        ("cluster", "pots-ostraka-node", (None, "Ignore")),
+        ("cluster", "pots-ostraka-etcd", (None, "Ignore")),
+        ("three-machines", "pots-ostraka-node", (3, "Honor")),
+        ("three-machines", "pots-ostraka-etcd", (3, "Honor")),
     ):
         pod = pod_of(named_manifest(rendered, name, "StatefulSet", called))
         host = pod["topologySpreadConstraints"][0]
-        assert (host.get("minDomains"), host["nodeTaintsPolicy"]) == (machines, "Honor")
+        assert (host.get("minDomains"), host["nodeTaintsPolicy"]) == expected
 
 
 def test_every_listener_learns_the_addresses_of_its_pod(rendered: dict[str, Any]) -> None:

@@ -9,7 +9,8 @@ topologySpreadConstraints:
     topologyKey: kubernetes.io/hostname
     whenUnsatisfiable: {{ $values.spread.host }}
     # An empty machine that the pods may not use, such as a control plane, must not limit the others.
-    nodeTaintsPolicy: Honor
+    # Without a number of machines, a cordoned one must still count, or its pod would move in with another.
+    nodeTaintsPolicy: {{ ternary "Ignore" "Honor" (eq (include "ostraka.machineCount" .) "0") }}
     {{- with include "ostraka.minDomains" . }}
     minDomains: {{ . }}
     {{- end }}
@@ -26,13 +27,19 @@ topologySpreadConstraints:
 
 {{/* The number of machines below which pods do not share one, or empty. Call with (list $ "component" $values). */}}
 {{- define "ostraka.minDomains" -}}
+{{- $machines := include "ostraka.machineCount" . | int -}}
+{{- if gt $machines 1 }}{{ $machines }}{{ end -}}
+{{- end -}}
+
+{{/* The number of machines, 0 if it is unknown, or empty if the pods may share one. Call like "ostraka.minDomains". */}}
+{{- define "ostraka.machineCount" -}}
 {{- $root := index . 0 -}}
 {{- $values := index . 2 -}}
 {{- if and (has (index . 1) (list "node" "etcd")) (eq $values.spread.host "DoNotSchedule") -}}
   {{- $name := printf "%s-%s" (include "ostraka.fullname" $root) (index . 1) -}}
   {{- $running := lookup "apps/v1" "StatefulSet" $root.Release.Namespace $name -}}
-  {{- $machines := 3 -}}
-  {{- if eq (index . 1) "node" }}{{ $machines = include "ostraka.machinesNeeded" $root }}{{ end -}}
+  {{- /* A guess could leave a pod Pending, so there is no minimum where the cluster cannot be seen. */ -}}
+  {{- $machines := 0 -}}
   {{- if $values.machines -}}
     {{- $machines = $values.machines -}}
   {{- else if or $running $root.Release.IsUpgrade -}}
@@ -42,11 +49,12 @@ topologySpreadConstraints:
     {{- /* Only then must the installer be allowed to read Nodes anyway. */ -}}
     {{- with dig "items" list (lookup "v1" "Node" "" "") -}}
       {{- /* Affinity rules are not evaluated, so with them the count may be too high. */ -}}
-      {{- $limit := ternary (max $values.replicas $machines) (int64 $machines) (empty $values.affinity) -}}
+      {{- $needed := ternary (include "ostraka.machinesNeeded" $root) 3 (eq (index $ 1) "node") -}}
+      {{- $limit := ternary (max $values.replicas $needed) (int64 $needed) (empty $values.affinity) -}}
       {{- $machines = min $limit (include "ostraka.machinesUsable" (list . $values)) -}}
     {{- end -}}
   {{- end -}}
-  {{- if gt (int $machines) 1 }}{{ int $machines }}{{ end -}}
+  {{- int $machines -}}
 {{- end -}}
 {{- end -}}
 
