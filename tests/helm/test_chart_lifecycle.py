@@ -252,7 +252,7 @@ def test_local_values_pull_no_image(rendered: dict[str, Any]) -> None:
 
 def test_storage_nodes_report_their_machine(rendered: dict[str, Any]) -> None:
     pod = pod_of(named_manifest(rendered, "cluster", "StatefulSet", "pots-ostraka-node"))
-    machine = {"name": "OSTRAKA_MACHINE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}
+    machine = {"name": "POD_MACHINE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}
     assert machine in pod["containers"][0]["env"]
 
 

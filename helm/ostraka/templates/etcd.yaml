@@ -150,15 +150,26 @@ spec:
             periodSeconds: 2
           {{- include "ostraka.etcdScript" (list $ $host $config) | nindent 10 }}
         # This container defragments etcd, clears its NOSPACE alarm, and tells the store on which machine
-        # the member runs. It has no probe, because etcd works without it.
+        # the member runs. It has no probe, because etcd works without it. An image of 0.3.0 lacks the
+        # command (status 2), which must not leave the pod unready.
         - name: maintenance
           image: {{ include "ostraka.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command:
+            - /bin/sh
+            - -c
+            - |
+              ostraka "$1" --help >/dev/null
+              [ $? = 2 ] || exec ostraka "$@"
+              echo "This image is too old to maintain etcd. Upgrade it, or defragment etcd yourself."
+              trap exit TERM
+              sleep infinity & wait
+            - ostraka
           args: [maintain-etcd, --member, $(POD_NAME)]
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: OSTRAKA_MACHINE
+            - name: POD_MACHINE
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - {name: OSTRAKA_ETCD, value: "@/etc/ostraka/etcd-members/endpoints"}
             {{- if .Values.etcd.tls.enabled }}

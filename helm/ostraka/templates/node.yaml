@@ -106,7 +106,7 @@ spec:
             {{- include "ostraka.addressEnv" . | nindent 12 }}
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: OSTRAKA_MACHINE
+            - name: POD_MACHINE
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}

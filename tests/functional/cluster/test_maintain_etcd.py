@@ -109,14 +109,14 @@ def test_a_full_etcd_is_compacted_defragmented_and_accepts_writes_again(new_rig)
 
 def test_the_machine_of_a_member_is_recorded_once_a_cluster_exists_and_follows_a_move(new_rig):
     rig = new_rig(1)
-    process = rig.start("m0", OSTRAKA_MACHINE="first")
+    process = rig.start("m0", POD_MACHINE="first")
     eventually(lambda: "maintaining etcd" in rig.output, 60)
 
     rig.call(lambda store: join_cluster(store, bytes(32), SystemRandomness()))
     eventually(lambda: rig.call(read_member_machines) == {"m0": "first"}, 60)
 
     process.kill()
-    rig.start("m0", OSTRAKA_MACHINE="second")
+    rig.start("m0", POD_MACHINE="second")
     eventually(lambda: rig.call(read_member_machines) == {"m0": "second"}, 60)
 
 
