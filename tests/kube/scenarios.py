@@ -66,6 +66,10 @@ def install(site: Site) -> None:
     site.release.kubectl("exec", "observer", "--", "python", "-c", "import gateway.s3.native_md5")
 
 
+def install_image_with_current_chart(site: Site, version: Version) -> None:
+    site.install(Version(CHART, version.image))
+
+
 def helm_test(site: Site) -> None:
     site.release.helm("test", NAME)
 
@@ -331,6 +335,9 @@ STAGES = {
         from_rollback_release("sync-upgrade", syncs.sync_repeatedly, setup=syncs.install_with_sync),
     ),
     "rollback": (from_rollback_release("rollback", syncs.roll_back, layouts=("3x4", *SINGLE)),),
+    "earlier-image": (
+        from_rollback_release("earlier-image", helm_test, setup=install_image_with_current_chart),
+    ),
     "last-release": (
         from_last_release("upgrade", with_history(upgrade), CLUSTERS),
         from_last_release(
