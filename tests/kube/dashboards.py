@@ -21,15 +21,28 @@ def substitute(expression: str, variables: dict[str, str]) -> str:
     return re.sub(r"\$\{?([a-z_]+)\}?", lambda match: variables[match[1]], expression)
 
 
+def parse_menu(variable: Resource) -> tuple[str, str]:
+    """Return the expression of a variable, and the label whose values its menu offers."""
+    query = variable["query"]["query"]
+    if match := re.fullmatch(r"label_values\((.+), (\w+)\)", query):
+        return match[1], match[2]
+    match, label = (
+        re.fullmatch(r"query_result\((.+)\)", query),
+        re.match(r"/(\w+)=", variable["regex"]),
+    )
+    assert match, variable
+    assert label, variable
+    return match[1], label[1]
+
+
 def choose_variables(observer: Observer, dashboard: Resource) -> dict[str, str]:
     """Select all values that each menu offers. Unlike `.*`, this excludes what the menu lacks."""
     variables = dict(BUILT_IN_VARIABLES)
-    for variable in dashboard["templating"]["list"]:
+    for variable in dashboard["templating"].get("list", []):
         if variable["type"] == "query":
-            match = re.fullmatch(r"label_values\((.+), (\w+)\)", variable["query"]["query"])
-            assert match, variable
-            found = observer.query(substitute(match[1], variables))
-            values = {labels[match[2]] for labels, _ in found if match[2] in labels}
+            expression, label = parse_menu(variable)
+            found = observer.query(substitute(expression, variables))
+            values = {labels[label] for labels, _ in found if label in labels}
             escaped = [re.escape(value).replace("\\", "\\\\") for value in sorted(values)]
             variables[variable["name"]] = "|".join(escaped) or "the menu is empty"
     return variables
