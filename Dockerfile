@@ -1,8 +1,8 @@
 # Ostraka's container image. Dependencies are pinned by hash. The image runs as a non-root user and
 # works with a read-only root filesystem.
 #
-#   docker build -t ostraka:0.3.0 .
-#   docker run --read-only --tmpfs /tmp -p 9000:9000 -v pots:/var/lib/ostraka ostraka:0.3.0
+#   docker build -t ostraka:0.4.0 .
+#   docker run --read-only --tmpfs /tmp -p 9000:9000 -v pots:/var/lib/ostraka ostraka:0.4.0
 #
 # The target `minio` replaces MinIO's image in development and tests. It runs as root, as that does.
 #
