@@ -37,6 +37,8 @@ class StopEvidence:
     """The drives of each machine, host label and node."""
     offline: frozenset[DriveId]
     """The drives whose shards cannot be read."""
+    unreachable: frozenset[DriveId]
+    """The offline drives whose node is still registered. They may be serving other processes."""
     full: frozenset[DriveId]
     """The drives that are readable, but whose newer shards may be on other drives."""
     doubt: str
@@ -87,6 +89,11 @@ def gather_stop_evidence(inputs: HealthInputs) -> StopEvidence:
         locations=locations,
         drives_by_name={name: frozenset(own) for name, own in by_name.items()},
         offline=frozenset(one.place.drive_id for one in drives if not one.is_readable),
+        unreachable=frozenset(
+            one.place.drive_id
+            for one in drives
+            if one.is_on_offline_node and one.place.drive_id in records
+        ),
         full=frozenset(
             one.place.drive_id for one in drives if one.report.condition is DriveCondition.FULL
         ),

@@ -61,14 +61,15 @@ def judge_stop(evidence: StopEvidence, names: Collection[str]) -> StopVerdict:
     in_use = {one.drive_id for one in evidence.map.drives if one.state is not DriveState.OUT}
     members = {one.name for one in evidence.voters if one.name in names or one.machine in names}
     # Shards may still have to move off drives that were marked out while they were offline.
-    serving = (drives if evidence.doubt else drives & in_use) - evidence.offline
+    serving = drives if evidence.doubt else drives & in_use
+    serving -= evidence.offline - evidence.unreachable
     unavailable = evidence.offline | drives
     verdicts = []
     if serving:
         verdicts.append(_judge_drives(evidence, _requirements_without(drives)))
         if evidence.full and not _works_without(evidence.map, evidence.full | unavailable):
             verdicts.append(StopVerdict(lasting_reason=_FULL_DRIVES))
-    if any(one.is_online and one.name in members for one in evidence.voters):
+    if members:
         verdicts.append(_judge_quorum(evidence, lambda state: _has_quorum(state.voters, members)))
     if evidence.writer_machines and evidence.writer_machines.issubset(names):
         verdicts.append(StopVerdict(lasting_reason="no other keeper could write the metadata"))

@@ -215,6 +215,15 @@ def test_a_machine_with_an_etcd_member_waits_for_the_other_members():
     assert "vote" in may_stop(joining, "m1").reason_to_wait
 
 
+def test_a_machine_that_only_does_not_respond_is_not_taken_for_stopped():
+    stopped = with_etcd(settled("uuuu uuuu nnnn"), 3)
+    assert may_stop(stopped, "m3").is_safe
+    registered = with_pods_on(stopped, ["m1", "m2", "m3"])
+    assert "is offline" in may_stop(registered, "m3").reason_to_wait
+    # etcd responds, so one of the two members that seem to be offline still votes.
+    assert "quorum" in may_stop(with_etcd(settled(SIX), 2, 3), "m3").reason_to_wait
+
+
 def test_the_last_metadata_writer_may_not_stop():
     writers = [WriterReport(keeper="m1", database=""), WriterReport(keeper="m2", database="")]
     inputs = settled(SIX, database=ObservedDatabase(holds_records=True, writers=writers[:1]))
