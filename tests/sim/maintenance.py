@@ -2,7 +2,7 @@
 
 The seed chooses the machines, zones, drives and scheme, and how long each machine stays off. No
 request may fail. If the machines could hold each object with at most m shards on each, the answer
-must become yes by itself, whatever the zones are.
+must become yes automatically, whatever the zones are.
 """
 
 import asyncio
@@ -31,6 +31,8 @@ BUCKET = "/maintained"
 STOPS = 4
 GRACE_SECONDS = 20.0
 ABSENCES_SECONDS = (0.5, 5.0, GRACE_SECONDS - 1, GRACE_SECONDS + 3, 2 * GRACE_SECONDS)
+REPAIR_DELAYS_SECONDS = (0.0, 12.0)
+"""How long the keeper cannot reach a returned node. So few objects would otherwise move at once."""
 RECOVERY_SECONDS_MAX = 120.0
 SIZES_BYTES = (100, 20_000, 20_000)
 
@@ -160,10 +162,16 @@ class _Operator:
 
     async def _start_after(self, hosts: list[str], seconds: float) -> None:
         await asyncio.sleep(seconds)
+        world = self._world
+        links = {frozenset(("keeper0", host)) for host in hosts}
+        world.network.cut |= links
+        world.loop.call_later(
+            self._random.choice(REPAIR_DELAYS_SECONDS), world.network.cut.difference_update, links
+        )
         for host in hosts:
-            self._world.start_node(host)
-            await self._world.nodes[host].ready
-            self._world.log_event(f"{host} is back")
+            world.start_node(host)
+            await world.nodes[host].ready
+            world.log_event(f"{host} is back")
 
     async def _ask(self, machine: str) -> StopAnswer:
         gateway = self._world.gateways[0]
