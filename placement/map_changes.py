@@ -116,16 +116,8 @@ def add_drives(
     return _advance_epoch(current, rebalance_with_drives(current, drives))
 
 
-def drain(
-    current: ClusterMap,
-    drive_ids: Collection[DriveId],
-    *,
-    online: Collection[DriveId] | None = None,
-) -> ClusterMap:
-    """Return a map in which the given drives still serve reads but get no new shards.
-
-    `online` are the drives that accept writes now, if that is known.
-    """
+def drain(current: ClusterMap, drive_ids: Collection[DriveId]) -> ClusterMap:
+    """Return a map in which the given drives still serve reads but get no new shards."""
     _require_in_map(current, drive_ids)
     after = _with_state(current, drive_ids, DriveState.DRAINING)
     left = sum(drive.state is DriveState.UP for drive in after)
@@ -142,36 +134,17 @@ def drain(
             scheme=str(widest),
         )
     require_classes_keep_enough_drives(current, after)
-    _require_room_for_stored_blobs(current, after, online)
-    return _with_drives(current, after)
-
-
-def _require_room_for_stored_blobs(
-    current: ClusterMap, drives: Iterable[MapDrive], online: Collection[DriveId] | None
-) -> None:
-    """Reject a drain that could not finish, because each shard of a blob needs its own drive."""
-    widest = current.widest_stored_scheme
-    left = [drive.drive_id for drive in drives if drive.state is DriveState.UP]
-    if len(left) < widest.width:
+    if left < (stored := current.widest_stored_scheme).width:  # each shard needs its own drive
         raise MapChangeError(
-            f"{len(left)} drives would be left, but stored objects or a bucket have scheme {widest},"
-            f" which needs {widest.width}: add drives first, or change that bucket's scheme and delete"
-            " or rewrite those objects. The keeper notices that at its next count",
+            f"{left} drives would be left, but stored objects or a bucket have scheme {stored}, which"
+            f" needs {stored.width}: add drives first, or change that bucket's scheme and delete or"
+            " rewrite those objects. The keeper notices that at its next count",
             "too_few_drives_for_stored_objects",
-            left=len(left),
-            width=widest.width,
-            scheme=str(widest),
+            left=left,
+            width=stored.width,
+            scheme=str(stored),
         )
-    usable = len(left) if online is None else sum(drive in online for drive in left)
-    if usable < widest.width:
-        raise MapChangeError(
-            f"only {usable} of the remaining drives can take shards, but scheme {widest} needs"
-            f" {widest.width}: bring back or replace the offline drives, or free the full ones, first",
-            "too_few_online_drives_left",
-            left=usable,
-            width=widest.width,
-            scheme=str(widest),
-        )
+    return _with_drives(current, after)
 
 
 def mark_out(

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from ops.admin.drives.edits import plan_drain, require_empty
+from ops.admin.drives.edits import require_empty
 from ops.admin.drives.service import DriveService
 from ops.admin.drives.views import DriveView, cluster_drives
 from ops.errors import OperationFailed
@@ -21,7 +21,7 @@ from ops.store.session import cluster_session
 from placement.cluster_map import DriveState
 from placement.errors import OutcomeUnknown
 from placement.ids import DriveId
-from placement.map_changes import MapChangeError, remove
+from placement.map_changes import MapChangeError, drain, remove
 from placement.membership.records import MachineRecord, encode, machine_key, read_machines
 from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.interface import Put, Txn
@@ -127,12 +127,12 @@ async def _drain(
     clients: Clients, drives: Sequence[DriveId], report: Callable[[str], None]
 ) -> None:
     """Start draining drives once no earlier shard move is in progress. Raises MapChangeError."""
-    edit, last_reason = plan_drain([drive.hex() for drive in drives]), ""
+    last_reason = ""
     while True:
         await clients.topology.refresh()
         was_moving = bool(clients.topology.map.open_epochs)
         try:
-            await DriveService(clients).edit_map(edit, dry_run=False)
+            await DriveService(clients).edit_map(lambda now, *_: drain(now, drives), dry_run=False)
             return
         except MapChangeError as error:
             await clients.topology.refresh()

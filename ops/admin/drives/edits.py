@@ -21,7 +21,7 @@ from placement.map_changes import (
     reweight,
 )
 from placement.membership.records import DriveRecord
-from storage_node.interface import READABLE, WRITABLE, DriveCondition
+from storage_node.interface import READABLE, DriveCondition
 
 DriveRecords = Mapping[DriveId, DriveRecord]
 Edit = Callable[[ClusterMap, Sequence[DriveView], DriveRecords], ClusterMap]
@@ -30,7 +30,6 @@ Edit = Callable[[ClusterMap, Sequence[DriveView], DriveRecords], ClusterMap]
 It raises MapChangeError to reject the change.
 """
 _READABLE_CONDITIONS: Final = frozenset(condition.value for condition in READABLE)
-_WRITABLE_CONDITIONS: Final = frozenset(condition.value for condition in WRITABLE)
 
 
 def online_drives(records: DriveRecords) -> set[DriveId]:
@@ -44,7 +43,7 @@ def plan_add(names: Sequence[str]) -> Edit:
         online = online_drives(records)
         if names:
             named = _find_records(drives, records, names)
-            leaving = {one.drive_id for one in current.drives if one.state is not DriveState.UP}
+            leaving = {one.drive_id for one in current.drives if one.state is DriveState.DRAINING}
             # Cancelling a drain must not wait for the moves that the drain has started.
             if current.open_epochs and leaving.issuperset(record.drive for record in named):
                 return return_to_service(current, [DriveId(record.drive) for record in named])
@@ -59,12 +58,7 @@ def plan_add(names: Sequence[str]) -> Edit:
 
 def plan_drain(names: Sequence[str]) -> Edit:
     """Return an edit that stops writes to these drives and moves their shards away."""
-
-    def edit(current: ClusterMap, drives: Sequence[DriveView], _: DriveRecords) -> ClusterMap:
-        writable = {drive.drive for drive in drives if drive.condition in _WRITABLE_CONDITIONS}
-        return drain(current, [one.drive for one in find_drives(drives, names)], online=writable)
-
-    return edit
+    return lambda current, drives, _: drain(current, [d.drive for d in find_drives(drives, names)])
 
 
 def plan_remove(names: Sequence[str]) -> Edit:
