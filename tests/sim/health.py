@@ -18,7 +18,8 @@ from ops.canary.result import CanaryResult
 from ops.health import assess
 from ops.health.inputs import HealthInputs, ObservedDatabase, ObservedEtcdState
 from ops.health.keeper_findings import keeper_findings_of
-from ops.health.result import Health, State
+from ops.health.problems import KINDS, Code
+from ops.health.result import Health
 from ops.keeper.job_status import read_job_statuses
 from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.store.clients import Clients
@@ -71,13 +72,19 @@ class HealthWatch:
             await self._task
 
     async def check_when_settled(self) -> None:
-        """Check that the repaired cluster reports `ok` and exactly its real tolerance."""
+        """Check that the repaired cluster reports no fault and exactly its real tolerance."""
 
         async def why_not() -> str | None:
             health = await self._assess(self._world.gateways[0])
             real = _inspect_redundancy(self._world).tolerance
-            if health is not None and (health.state, health.tolerance.drives) == (State.OK, real):
-                return None
+            if health is not None and health.tolerance.drives == real:
+                degrading = {one.code for one in health.problems if KINDS[one.code].effect}
+                # No repair can help a machine that has received another one's drive.
+                allowed = (
+                    set() if _are_drives_as_mapped(self._world) else {Code.DRIVES_SHARE_MACHINE}
+                )
+                if degrading <= allowed:
+                    return None
             return f"the real tolerance is {real}, and health is {health}"
 
         await self._world.wait_until(
@@ -215,11 +222,23 @@ def _inspect_redundancy(world: "World") -> Evidence:
             host for host in world.nodes if len({i for i, d in held if host_of[d] != host}) < ref.k
         )
     cluster = world.observer.topology.map
-    is_as_mapped = all(host_of.get(one.drive_id, one.host) == one.host for one in cluster.drives)
+    is_as_mapped = _are_drives_as_mapped(world)
     return Evidence(
         tolerance=min(tolerances, default=None),
         machine_loss_error=f"reads fail without {min(needed_hosts)}" if needed_hosts else "",
         is_built_to_lose_a_machine=is_as_mapped and margins_of(cluster, frozenset()).machines > 0,
+    )
+
+
+def _are_drives_as_mapped(world: "World") -> bool:
+    """Return whether every working drive is on the host that the cluster map names."""
+    mapped = {one.drive_id: one.host for one in world.observer.topology.map.drives}
+    return all(
+        mapped.get(report.drive, host) == host
+        for host, instance in world.nodes.items()
+        if instance.node is not None and instance.process.alive
+        for report in instance.node.reports()
+        if report.condition not in LOST
     )
 
 
