@@ -11,6 +11,7 @@ from botocore.exceptions import ClientError
 
 from ops.config.environment import CANARY_SECONDS, SNAPSHOT_SECONDS
 from ops.store.map_store import MapStore
+from placement.ids import Epoch
 from tests.functional.bucket_history.test_history_model import FAST_KEEPER, SHORT_DAYS, leftovers
 from tests.functional.bucket_history.test_history_recovery import await_repair, lose_drives, rebuild
 from tests.functional.drive_checks import locate
@@ -202,7 +203,7 @@ def test_a_cluster_refuses_appends_until_every_process_supports_them(tmp_path: P
     async def reopen_upgrade(clients):
         """Give the new cluster the format of one that an earlier release created."""
         await MapStore(clients.metastore).change(
-            lambda now: dataclasses.replace(now, epoch=now.epoch + 1, stored_format=0)
+            lambda now: dataclasses.replace(now, epoch=Epoch(now.epoch + 1), stored_format=0)
         )
 
     constants = {"ops.processes.append_enabler.RETRY_SECONDS": 0.2}
