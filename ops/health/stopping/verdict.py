@@ -146,7 +146,8 @@ def _requirements_without_any_machine(evidence: StopEvidence) -> Iterator[_Requi
 def _judge_drives(evidence: StopEvidence, requirements: Iterable[_Requirement]) -> StopVerdict:
     verdicts = [StopVerdict(evidence.doubt)]
     verdicts += (_judge(evidence, one, "drives are offline") for one in requirements)
-    if evidence.has_unreadable_objects:
+    # While shards are in doubt, the next scan may find that the objects are readable after all.
+    if evidence.has_unreadable_objects and not evidence.doubt:
         verdicts.append(StopVerdict(lasting_reason="some objects are unreadable already"))
     if node := evidence.node_lacking_gateways:
         verdicts.append(StopVerdict(f"not all gateways are connected to node {node}"))

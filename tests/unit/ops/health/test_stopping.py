@@ -169,6 +169,8 @@ def test_rollouts_proceed_although_unreadable_objects_keep_shards_missing():
     inputs = settled(THREE, keeper={"missing_shards": 3, "unreadable_blobs": 1})
     assert verdicts(inputs) == ("", "")
     assert "unreadable already" in may_stop(inputs, "m1").lasting_reason
+    rescanning = may_stop(settled(THREE, keeper={"unreadable_blobs": 1, "is_scan_due": True}), "m1")
+    assert (bool(rescanning.reason_to_wait), rescanning.lasting_reason) == (True, "")
 
 
 def test_node_with_the_failed_drive_may_stop_but_holds_the_others_back():
