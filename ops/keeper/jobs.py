@@ -13,6 +13,8 @@ from ops.keeper.buckets.inventory_schedule import InventoryReports
 from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.buckets.schemes import read_bucket_schemes
 from ops.keeper.buckets.size_samples import SizeSamples
+from ops.keeper.framework.roster import REPAIR
+from ops.keeper.framework.runner import Job, Step
 from ops.keeper.gc.ended_uploads import CompletedUploadCleanup
 from ops.keeper.gc.garbage import GarbageCollector
 from ops.keeper.gc.sweep import POLL_SECONDS as SWEEP_POLL_SECONDS
@@ -41,12 +43,10 @@ from ops.keeper.repair.epoch_closing import (
 )
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.ranges.records import REQUEST_PREFIX
-from ops.keeper.repair.ranges.roster import REPAIR
 from ops.keeper.repair.repair import Repair, RepairCoordination
 from ops.keeper.repair.scheme_change import ObjectReencoder
 from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.keeper.replication.replicator import Replicator, remote_client_factory
-from ops.keeper.runner import Job, Step
 from ops.keeper.scrub.scrub import Scrub
 from ops.keeper.speeds import monitor as speeds
 from ops.store.clients import Clients, build_context

@@ -12,8 +12,8 @@ from ops.admin.backend.traffic import WorkerTraffic
 from ops.admin.bucket_history.store_default import DefaultRetentionOption
 from ops.canary.canary import Canary
 from ops.config.process_settings import ProcessSettings
+from ops.keeper.framework.runner import Keeper
 from ops.keeper.jobs import BackgroundJobs
-from ops.keeper.runner import Keeper
 from ops.processes.audit import open_audit_log, reopen_on_sighup
 from ops.runtime.process_metrics import ProcessMonitor
 from ops.store.clients import connect

@@ -19,6 +19,8 @@ from ops.config.process_settings import (
     ProcessSettings,
     process_settings,
 )
+from ops.keeper.framework.roster import REPAIR, ClusterRoster
+from ops.keeper.framework.runner import Job, Keeper, Step
 from ops.keeper.gc import revision_compaction
 from ops.keeper.job_status import JobStatus
 from ops.keeper.jobs import BackgroundJobs
@@ -26,10 +28,8 @@ from ops.keeper.metadata_snapshots import SHUTDOWN_TIMEOUT_SECONDS
 from ops.keeper.repair.absent_drives import OfflineDriveMonitor
 from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
 from ops.keeper.repair.node_runs import NodeProcessIds
-from ops.keeper.repair.ranges.roster import REPAIR, ClusterRoster
 from ops.keeper.repair.repair import RepairCoordination
 from ops.keeper.repair.term_fence import LeadershipFence
-from ops.keeper.runner import Job, Keeper, Step
 from ops.processes.admin_port import AdminApiPort
 from ops.processes.keeper import UPLOAD_BUFFER_COUNT
 from ops.processes.output import print_status, set_log_role

@@ -22,9 +22,9 @@ from typing import Any
 
 from gateway.metadata.records import BlobRef
 from ops.keeper.batches import chunks
+from ops.keeper.framework.runner import Job, Keeper
 from ops.keeper.gc import garbage
 from ops.keeper.repair.shard_scan import PAGE_RECORDS, blobs_per_lookup, locate_blobs
-from ops.keeper.runner import Job, Keeper
 from placement.hashing import Placement
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import Txn, TxnResult

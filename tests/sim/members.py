@@ -14,7 +14,7 @@ from gateway.operations.registry import OPERATIONS
 from gateway.s3.authentication import SignatureClaim
 from gateway.s3.message import Principal, S3Request
 from gateway.s3.signature import UNSIGNED_PAYLOAD, VerifiedSignature
-from ops.keeper.runner import Keeper
+from ops.keeper.framework.runner import Keeper
 from ops.keeper.speeds import monitor as speeds
 from ops.processes.keeper_command import ClusterJobs
 from ops.processes.node.drives import UNASSIGNED_SLOT

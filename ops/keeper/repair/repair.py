@@ -14,17 +14,17 @@ from dataclasses import asdict
 import msgspec
 
 from gateway.objects.store import ObjectStore
-from ops.keeper.repair.blob_repair import BlobRepairs
-from ops.keeper.repair.node_runs import NodeProcessIds
-from ops.keeper.repair.placement_view import PlacementView
-from ops.keeper.repair.quarantined_shards import QuarantineRepair
-from ops.keeper.repair.ranges.leader import RangeLeader
-from ops.keeper.repair.ranges.roster import (
+from ops.keeper.framework.roster import (
     KeeperReport,
     KeeperRoster,
     ReportTotals,
     SingleKeeperRoster,
 )
+from ops.keeper.repair.blob_repair import BlobRepairs
+from ops.keeper.repair.node_runs import NodeProcessIds
+from ops.keeper.repair.placement_view import PlacementView
+from ops.keeper.repair.quarantined_shards import QuarantineRepair
+from ops.keeper.repair.ranges.leader import RangeLeader
 from ops.keeper.repair.ranges.terms import MayDelete
 from ops.keeper.repair.scan_job import ShardScan
 from placement.ids import DriveId

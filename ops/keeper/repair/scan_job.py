@@ -21,6 +21,8 @@ from functools import partial
 import msgspec
 
 from gateway.objects.store import ObjectStore
+from ops.keeper.framework.layout import RangeLayout
+from ops.keeper.framework.roster import KeeperReport
 from ops.keeper.repair import damage_marks
 from ops.keeper.repair.blob_repair import BlobRepair, BlobRepairs
 from ops.keeper.repair.damaged_records import DamagedRecordRepair
@@ -34,9 +36,7 @@ from ops.keeper.repair.placement_view import (
     rebuildable_shards,
     with_offline_locations,
 )
-from ops.keeper.repair.ranges.layout import RangeLayout
 from ops.keeper.repair.ranges.records import RangeRequest, has_open_requests, post_requests
-from ops.keeper.repair.ranges.roster import KeeperReport
 from ops.keeper.repair.scan_state import (
     SavedScan,
     ScanFindings,

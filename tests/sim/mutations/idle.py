@@ -6,7 +6,7 @@
 import asyncio
 import math
 
-from ops.keeper import runner
+from ops.keeper.framework import runner
 from placement.metastore.key_watch import KeyWatch
 from placement.runtime.quiet_watch import ChangeWatch
 from storage_node.drive.trouble import DriveProblemSignal

@@ -13,9 +13,9 @@ from unittest import mock
 from gateway.domain.storage.ranges import StripeGeometry
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, BucketRecord, ObjectRecord, encode
+from ops.keeper.framework.layout import RangeLayout
 from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.repair.placement_view import PlacementView
-from ops.keeper.repair.ranges.layout import RangeLayout
 from ops.keeper.repair.ranges.records import RangeProgress, save_progress
 from ops.keeper.repair.ranges.suspects import PartitionSignatures
 from ops.processes.node.drives import UNASSIGNED_SLOT

@@ -7,7 +7,7 @@ from typing import Any
 from unittest import mock
 
 from gateway.metadata import keys
-from ops.keeper import runner
+from ops.keeper.framework import runner
 from placement.ids import Partition, Slot
 from placement.membership.leadership import LEASE_SECONDS, NO_TERM
 from placement.metastore.interface import Put, Txn, prefix_end

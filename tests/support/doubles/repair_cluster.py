@@ -7,8 +7,8 @@ from typing import Any
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, CurrentMapEpochRecord, ObjectRecord, encode
+from ops.keeper.framework.roster import Assignment, SingleKeeperRoster
 from ops.keeper.repair.placement_view import PlacementView
-from ops.keeper.repair.ranges.roster import Assignment, SingleKeeperRoster
 from ops.keeper.repair.repair import Repair, RepairCoordination
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.codec import checksum_bytes, codec_for

@@ -11,13 +11,13 @@ import itertools
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 
+from ops.keeper.framework.layout import RangeLayout
+from ops.keeper.framework.roster import Assignment, KeeperReport, KeeperRoster
 from ops.keeper.repair.blob_repair import BlobRepairs
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.ranges import records
-from ops.keeper.repair.ranges.layout import RangeLayout
 from ops.keeper.repair.ranges.passes import INITIAL_PASS_PRIORITY, PartitionPass, repair_known_blobs
 from ops.keeper.repair.ranges.plan import RepairPlan, partitions_per_pass
-from ops.keeper.repair.ranges.roster import Assignment, KeeperReport, KeeperRoster
 from ops.keeper.repair.ranges.suspects import PartitionSignatures, RepairNeedEstimator
 from ops.keeper.repair.ranges.terms import MayDelete, RangeLeadership
 from placement.errors import PeerUnavailable

@@ -8,10 +8,10 @@ from typing import NamedTuple
 
 from gateway.metadata.records import BlobRef
 from ops.keeper.blob_usage import blob_ref_from_envelope
+from ops.keeper.framework.layout import id_fraction
 from ops.keeper.repair.blob_repair import REPAIR_ERRORS, BlobRepair, BlobRepairs
 from ops.keeper.repair.drive_listing import PAGE_KEYS, ShardLocations, list_blobs
 from ops.keeper.repair.placement_view import PlacementView, count_misplaced
-from ops.keeper.repair.ranges.layout import id_fraction
 from ops.keeper.repair.ranges.suspects import RepairNeedEstimator
 from ops.keeper.repair.ranges.terms import RangeLeadership
 from ops.keeper.repair.shard_scan import LocatedBlob, locate_blobs

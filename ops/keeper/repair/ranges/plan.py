@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from ops.keeper.repair.ranges.layout import RangeLayout
+from ops.keeper.framework.layout import RangeLayout
 from ops.keeper.repair.ranges.records import RangeProgress, RangeRequest
 from ops.keeper.repair.ranges.suspects import NEVER_REPAIRED
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, Record, encode
-from ops.keeper.repair.ranges.layout import RangeLayout
+from ops.keeper.framework.layout import RangeLayout
 from ops.keeper.tolerant_reads import try_decode
 from placement.cluster_map import PARTITIONS_MAX
 from placement.hashing import partition_of

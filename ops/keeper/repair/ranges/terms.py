@@ -19,8 +19,8 @@ import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, decode
-from ops.keeper.repair.ranges.layout import RangeLayout
-from ops.keeper.repair.ranges.roster import Assignment, KeeperRoster
+from ops.keeper.framework.layout import RangeLayout
+from ops.keeper.framework.roster import Assignment, KeeperRoster
 from ops.keeper.repair.shard_rebuild import ShardRebuildError
 from ops.keeper.repair.shard_scan import ShardLocation
 from placement.errors import MetastoreUnavailable, PeerUnavailable

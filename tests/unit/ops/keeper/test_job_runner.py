@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from ops.keeper.runner import Job, Keeper
+from ops.keeper.framework.runner import Job, Keeper
 from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS, TargetWorkers
 from ops.processes import keeper_command
 from ops.processes.keeper_command import ClusterJobs

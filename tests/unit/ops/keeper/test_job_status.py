@@ -8,9 +8,9 @@ import msgspec
 
 from ops.admin.status_details import failure_text
 from ops.keeper import jobs as jobs_module
-from ops.keeper import runner
+from ops.keeper.framework import runner
+from ops.keeper.framework.runner import Job, Keeper
 from ops.keeper.job_status import JobStatus, JobStatuses, ScrubStatus, read_job_statuses
-from ops.keeper.runner import Job, Keeper
 from ops.processes import keeper_command
 from placement.membership.records import PROGRESS
 from placement.metastore.interface import Put, Txn

@@ -11,6 +11,7 @@ import pytest
 from gateway.metadata import keys
 from ops.admin.drives.out import map_with_drives_out
 from ops.errors import OperationFailed
+from ops.keeper.framework.runner import Job
 from ops.keeper.gc.revision_compaction import RevisionCompaction
 from ops.keeper.job_status import ShardMovesStatus
 from ops.keeper.repair.absent_drives import DriveStateTimer, OfflineDriveMonitor
@@ -20,7 +21,6 @@ from ops.keeper.repair.epoch_closing import (
     local_drive_conditions_reader,
 )
 from ops.keeper.repair.scan_job import ScanProgress
-from ops.keeper.runner import Job
 from ops.processes.keeper_command import ClusterJobs
 from ops.store.map_store import MapStore
 from placement.cluster_map import DriveState

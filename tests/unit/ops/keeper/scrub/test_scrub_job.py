@@ -12,8 +12,8 @@ from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, encode
 from ops.admin.status_details import scrub_text
 from ops.config.environment import SCRUB_PASS_SECONDS
+from ops.keeper.framework.runner import Job, Keeper
 from ops.keeper.job_status import ScrubStatus
-from ops.keeper.runner import Job, Keeper
 from ops.keeper.scrub.scrub import Scrub, scrub_pass_seconds
 from ops.keeper.scrub.scrub_plan import PASS_SECONDS, LegacyScrubRecord
 from placement.cluster_map import ClusterMap, DriveState, MapDrive

@@ -5,10 +5,10 @@ import dataclasses
 
 import pytest
 
+from ops.keeper.framework.layout import RangeLayout
+from ops.keeper.framework.roster import ClusterRoster
 from ops.keeper.repair import blob_repair
 from ops.keeper.repair.ranges import leader, passes, plan, records
-from ops.keeper.repair.ranges.layout import RangeLayout
-from ops.keeper.repair.ranges.roster import ClusterRoster
 from ops.keeper.repair.repair import RepairCoordination
 from ops.keeper.repair.shard_scan import locate_blobs
 from placement.cluster_map import DriveState
