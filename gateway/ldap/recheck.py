@@ -16,6 +16,7 @@ from gateway.ldap.directory import Directory
 from gateway.ldap.errors import DirectoryError, DirectoryUnreachable
 from gateway.ldap.lookups import DirectoryLookups
 from gateway.metadata.identities.ldap import LdapRecords, StoredLdapUser
+from placement.runtime.progress import note_progress
 
 BATCH_USERS_MAX: Final = 200
 _BATCH_SECONDS: Final = 5.0
@@ -67,6 +68,7 @@ async def recheck_users(
             batch = pending[:BATCH_USERS_MAX]
             outcomes = await _recheck_batch(directory, settings, now_ms, batch, is_forced)
             del pending[: len(outcomes)]
+            note_progress()
             for stored, outcome in zip(batch, outcomes, strict=False):
                 if isinstance(outcome, DirectoryError):
                     result.unverified += 1

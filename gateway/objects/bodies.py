@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import DecodedBody, ResponseStream, is_paced
 from placement.buffer import Buffer
+from placement.runtime.progress import note_progress
 
 
 class StreamBody:
@@ -26,6 +27,7 @@ class StreamBody:
                 group: Sequence[Buffer] | None = await anext(self._groups, None)
                 if group is None:
                     break
+                note_progress()
                 self._pieces = [memoryview(piece).cast("B") for piece in reversed(group)]
                 continue
             piece = self._pieces.pop()

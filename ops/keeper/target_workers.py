@@ -8,6 +8,7 @@ import msgspec
 
 from placement.errors import PlacementError
 from placement.runtime.clock import Clock
+from placement.runtime.progress import note_progress
 from placement.runtime.supervised_tasks import cancel_all
 
 BACKOFF_RANGE_SECONDS: Final = (1.0, 60.0)
@@ -104,6 +105,7 @@ class TargetWorkers:
                 else each.exception()
             )
             if failure is None:
+                note_progress()
                 continue
             failures.append(failure)
             # a placement error is not specific to this target

@@ -12,6 +12,7 @@ from placement.metastore.interface import (
     RangeResult,
     prefix_end,
 )
+from placement.runtime.progress import note_progress
 
 
 async def get_all(metastore: Metastore, keys: Sequence[bytes]) -> list[KeyValue | None]:
@@ -37,6 +38,7 @@ async def iter_pages(metastore: Metastore, request: Range) -> AsyncIterator[Rang
         yield page
         if not page.more:
             return
+        note_progress()
         request = msgspec.structs.replace(request, key=page.next_key)
 
 

@@ -25,6 +25,7 @@ from placement.drive_classes import drive_class_of
 from placement.ids import DriveId
 from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
+from placement.runtime.progress import note_progress
 from placement.schemes import Scheme
 from storage_node.interface import NodeInterface
 
@@ -216,6 +217,7 @@ class ToleranceCounts:
             counter.is_complete &= not (page.damaged or page.unlisted)
             for blob in await locate_blobs(page.refs, self._nodes, self._view().placement):
                 counter.add(blob)
+            note_progress()
             await self._clock.sleep((self._clock.monotonic() - turn) * PAUSE_FACTOR)
             turn = self._clock.monotonic()
         self.damaged = len(damaged)

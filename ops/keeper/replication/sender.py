@@ -29,6 +29,7 @@ from gateway.s3.errors import S3Error
 from gateway.s3.headers import format_iso8601
 from ops.keeper.replication import requests
 from ops.keeper.replication.upload_layout import UploadPart, describe_upload
+from placement.runtime.progress import note_each
 
 _RETRYABLE_STATUSES: Final = frozenset({401, 407, 408, 425, 429})
 _STORE_ERROR_CODES: Final = frozenset(
@@ -279,7 +280,7 @@ class ReplicaSender:
     ) -> RemoteResponse:
         data_key = await data_key_for_copy_source(self._context, record.encryption, None)
         stream = await stream_range(self._context, record, offset, size_bytes, data_key)
-        pieces = (piece async for group in stream.chunks() for piece in group)
+        pieces = (piece async for group in note_each(stream.chunks()) for piece in group)
         response = await writer.put(headers, pieces, size_bytes, query)
         if "etag" not in response.headers:
             raise _not_s3_error(response)
