@@ -28,6 +28,7 @@ _JOB_LABELS: Final = {
     "repair": "shard check",
     "moves": "rebalancing",
     "garbage": "garbage collection",
+    "garbage-count": "garbage count",
     "sweep": "orphan sweep",
     "scrub": "integrity check",
     "snapshot": "metadata copy",

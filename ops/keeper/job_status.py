@@ -6,7 +6,8 @@ has a default.
 """
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from enum import StrEnum, auto
 from typing import get_args
 
 import msgspec
@@ -14,19 +15,44 @@ from msgspec import UNSET, UnsetType
 
 from ops.keeper.repair.drive_last_seen import KEY as LAST_SEEN_KEY
 from placement.membership.records import PROGRESS
-from placement.metastore.interface import Metastore, Range, prefix_end
+from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
+
+KEEPER_REPORT_PREFIX = "keeper/"
+"""The start of the name under which a keeper publishes its `KeeperJobsReport`."""
 
 log = logging.getLogger("ostraka.keeper")
 
 
+class Stall(StrEnum):
+    """The reasons why a job makes no progress."""
+
+    FAILING = auto()
+    STUCK = auto()
+    NO_LEADER = auto()
+
+
 class JobStatus(msgspec.Struct):
-    """A job's failures since its keeper started. `last_error_seconds` is a Unix time."""
+    """A job's activity since its keeper started. The `last_` times are Unix times."""
 
     failures: int = 0
     last_error: str = ""
     last_error_seconds: float | None = None
     recovered: bool = False
     """Whether a step of the job has succeeded since its last error."""
+    last_success_seconds: float | None = None
+    stall: str = ""
+    """A value of `Stall` while the job makes no progress, as it has for `stalled_seconds`."""
+    stalled_seconds: int = 0
+    keeper: str = ""
+    """The keeper that runs the job in a cluster. Of several, it is the one that fares worst."""
+
+
+class KeeperJobsReport(msgspec.Struct):
+    """The activity of the jobs that one keeper runs, and the counters of its divided jobs."""
+
+    keeper: str = ""
+    jobs: dict[str, JobStatus] = {}
+    counters: dict[str, dict[str, int]] = {}
 
 
 class JobRateStatus(JobStatus):
@@ -331,7 +357,7 @@ class LdapSyncStatus(JobStatus):
 class JobStatuses(msgspec.Struct, omit_defaults=True):
     """The status of each background job. A job is absent while no keeper reports on it.
 
-    The jobs from `census` on have no progress to report, and appear only after a failure.
+    The jobs from `census` on report only their activity.
     """
 
     repair: RepairStatus | None = None
@@ -362,6 +388,8 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     history: JobStatus | None = None
     progress: JobStatus | None = None
     drive_watch: JobStatus | None = msgspec.field(default=None, name="drive watch")
+    elections: JobStatus | None = None
+    garbage_count: JobStatus | None = msgspec.field(default=None, name="garbage-count")
 
     def items(self) -> Iterator[tuple[str, JobStatus]]:
         """Yield the name in JSON and the status of each job that is present."""
@@ -369,16 +397,28 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
             if (status := getattr(self, field)) is not None:
                 yield name, status
 
-    def add_failures(self, job: str, failures: JobStatus) -> None:
-        """Copy a job's failure count and last error into the status of the job named `job`."""
-        field = "last_seen" if job == "sightings" else _FIELD_BY_JSON_NAME[job]
-        status = getattr(self, field) or get_args(JobStatuses.__annotations__[field])[0]()
-        setattr(self, field, msgspec.structs.replace(status, **msgspec.structs.asdict(failures)))
+    def set(self, job: str, status: JobStatus | None) -> None:
+        setattr(self, _FIELD_BY_JOB_NAME[job], status)
+
+    def add_activity(self, job: str, activity: JobStatus) -> None:
+        """Copy a job's activity into the status of the job named `job`.
+
+        A status with fields of its own is created only to show a failure or a stall, because its
+        defaults would pass for findings.
+        """
+        field = _FIELD_BY_JOB_NAME[job]
+        kind = get_args(JobStatuses.__annotations__[field])[0]
+        status = getattr(self, field)
+        has_news = activity.last_success_seconds is not None and kind is JobStatus
+        if status is not None or has_news or activity.failures or activity.stall:
+            fields = msgspec.structs.asdict(activity)
+            setattr(self, field, msgspec.structs.replace(status or kind(), **fields))
 
 
 _FIELD_BY_JSON_NAME = dict(
     zip(JobStatuses.__struct_encode_fields__, JobStatuses.__struct_fields__, strict=True)
 )
+_FIELD_BY_JOB_NAME = _FIELD_BY_JSON_NAME | {"sightings": "last_seen"}
 
 
 async def read_job_statuses(metastore: Metastore) -> JobStatuses:
@@ -395,4 +435,44 @@ async def read_job_statuses(metastore: Metastore) -> JobStatuses:
             log.warning("ignoring the published status of job %s: %s", name, error)
         else:
             setattr(jobs, _FIELD_BY_JSON_NAME[name], getattr(one, _FIELD_BY_JSON_NAME[name]))
+    activities: dict[str, list[JobStatus]] = {}
+    for report in _decode_keeper_reports(page.kvs):
+        for name in report.jobs.keys() & _FIELD_BY_JOB_NAME.keys():
+            activity = msgspec.structs.replace(report.jobs[name], keeper=report.keeper)
+            activities.setdefault(name, []).append(activity)
+    for name, found in activities.items():
+        # Without a status of repair, health reports that no keeper is running.
+        if name != "repair" or jobs.repair is not None:
+            jobs.add_activity(name, _combine_activities(found))
     return jobs
+
+
+async def read_keeper_reports(metastore: Metastore) -> list[KeeperJobsReport]:
+    """Read the report of each of a cluster's keepers. Raises MetastoreUnavailable."""
+    prefix = PROGRESS + KEEPER_REPORT_PREFIX.encode()
+    page = await metastore.range(Range(prefix, prefix_end(prefix)))
+    return list(_decode_keeper_reports(page.kvs))
+
+
+def _decode_keeper_reports(kvs: Iterable[KeyValue]) -> Iterator[KeeperJobsReport]:
+    for kv in kvs:
+        if kv.key.startswith(PROGRESS + KEEPER_REPORT_PREFIX.encode()):
+            try:
+                yield msgspec.json.decode(kv.value, type=KeeperJobsReport)
+            except (msgspec.DecodeError, UnicodeDecodeError) as error:
+                log.warning("ignoring the report %r of a keeper: %s", kv.key, error)
+
+
+def _combine_activities(activities: list[JobStatus]) -> JobStatus:
+    """Return the worst of a job's activities on several keepers, with the failures of all."""
+
+    def severity(one: JobStatus) -> tuple[int, bool, float]:
+        is_failing = bool(one.failures) and not one.recovered
+        return one.stalled_seconds, is_failing, one.last_error_seconds or 0.0
+
+    successes = [one.last_success_seconds for one in activities if one.last_success_seconds]
+    return msgspec.structs.replace(
+        max(activities, key=severity),
+        failures=sum(one.failures for one in activities),
+        last_success_seconds=min(successes, default=None),
+    )

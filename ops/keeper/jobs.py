@@ -1,7 +1,9 @@
-"""Creates and schedules the keeper's background jobs, for `serve` and for clusters."""
+"""Creates and declares the keeper's background jobs, for `serve` and for clusters."""
 
+import math
 from collections.abc import Callable, Sequence
 from copy import copy
+from functools import cached_property
 
 from gateway.metadata import keys
 from ops.config.process_settings import NO_ENCRYPTION, EncryptionSettings
@@ -13,8 +15,11 @@ from ops.keeper.buckets.inventory_schedule import InventoryReports
 from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.buckets.schemes import read_bucket_schemes
 from ops.keeper.buckets.size_samples import SizeSamples
+from ops.keeper.framework.job import Cost, Job
 from ops.keeper.framework.roster import REPAIR
-from ops.keeper.framework.runner import Job, Step
+from ops.keeper.framework.runner import Keeper
+from ops.keeper.framework.steps import StoreConditions
+from ops.keeper.gc import garbage_counts
 from ops.keeper.gc.ended_uploads import CompletedUploadCleanup
 from ops.keeper.gc.garbage import GarbageCollector
 from ops.keeper.gc.sweep import POLL_SECONDS as SWEEP_POLL_SECONDS
@@ -22,10 +27,10 @@ from ops.keeper.gc.sweep import OrphanSweep
 from ops.keeper.job_status import (
     GarbageStatus,
     JobRateStatus,
-    JobStatus,
     JobStatuses,
-    OfflineDrivesStatus,
     RepairStatus,
+    ShardMovesStatus,
+    SnapshotStatus,
 )
 from ops.keeper.ldap_sync import POLL_SECONDS as LDAP_POLL_SECONDS
 from ops.keeper.ldap_sync import LdapSync
@@ -62,6 +67,12 @@ from placement.schemes import Scheme
 
 STEADY_BEFORE_REST_SECONDS = 600.0
 """How long all drives must have been healthy before routine jobs pause to leave them idle."""
+REBUILD_QUIET_SECONDS = 60.0
+"""After this long without a rebuilt shard, other jobs no longer give way to the rebuild."""
+SNAPSHOT_BEHIND_SECONDS = 120.0
+"""The age from which the copy of the metadata on the drives counts as overdue."""
+WHOLE_BLOB_PATIENCE = 6.0
+"""Rebuilds count only finished shards as progress, and a large one takes long at a low speed."""
 
 
 class BackgroundJobs:
@@ -158,12 +169,13 @@ class BackgroundJobs:
         )
         self.speeds = speeds.SpeedMonitor(clients.metastore, nodes, clients.topology, clients.clock)
         self.ldap = LdapSync(clients.metadata, clients.clock)
-        self.failures: dict[str, JobStatus] = {}
-        """The runner records each job's failures here."""
-        self.departures_status: Callable[[], OfflineDrivesStatus | None] = lambda: None
-        """Returns the status of the job that marks offline drives out. Only a cluster's keeper sets
-        it.
-        """
+        self.conditions = StoreConditions(
+            may_delete=self._may_delete,
+            verify_metadata=clients.metastore.verify,
+            should_drives_idle=self._should_drives_idle,
+            is_rebuilding=self._is_rebuilding,
+        )
+        self._rebuilt_shards, self._rebuilt_at = 0, -math.inf
         self._estimates = ProgressEstimates(clients.clock)
         self._watches: list[KeyWatch] = []
 
@@ -187,45 +199,294 @@ class BackgroundJobs:
         topology = self._clients.topology
         return frozenset(d.drive_id for d in topology.map.drives) - topology.offline
 
+    @cached_property
+    def sole_keeper(self) -> Keeper:
+        """The runner of `serve`, whose only keeper runs every job."""
+        return Keeper(self.jobs(), self._clients.clock, self.conditions)
+
     def statuses(self) -> JobStatuses:
-        """Return the progress and the failures of every job."""
-        repair, garbage, sweep = self._repair_status(), self.garbage, self.sweep
-        reencoding, lifecycle = self.reencode.progress, self.lifecycle.progress
-        replications, notifications = self.replications, self.notifications
-        with_rate = self._estimates.with_rate
+        """Return the progress and the activity of every job of `serve`."""
+        return self.sole_keeper.statuses()
+
+    async def close(self) -> None:
+        """Stop the watches of the jobs' idle checks. Call this after the runner has stopped."""
+        for watch in self._watches:
+            await watch.close()
+
+    # -- The jobs --
+
+    def jobs(self) -> list[Job]:
+        """Declare the jobs. They are closed in this order, and accounting must write last."""
+        return [
+            *self._repair_jobs(),
+            *self._reclaiming_jobs(),
+            *self._checking_jobs(),
+            *self._delivery_jobs(),
+            *self._bucket_jobs(),
+        ]
+
+    def _repair_jobs(self) -> list[Job]:
+        """The "moves" and "census" jobs need this keeper's shard scan."""
+        idle_without, scan, ranges = self._build_idle_check, self.repair.scan, self.repair.ranges
+        reencode, with_rate = self.reencode, self._estimates.with_rate
+        return [
+            Job(
+                REPAIR,
+                self._repair,
+                every_seconds=0.5,
+                is_idle=idle_without(
+                    keys.DAMAGE_MARKS, changes=[keys.METADATA_REBUILT], has_work=scan.has_work
+                ),
+                cost=Cost.HEAVY,
+                status=self._repair_status,
+                progress=lambda: scan.progress.walked,
+            ),
+            Job(
+                "ranges",
+                ranges.work,
+                every_seconds=0.0,
+                rest_factor=0.0,
+                # A damage mark leads to a request, which a job that is awake takes up at once.
+                is_idle=idle_without(REQUEST_PREFIX, keys.DAMAGE_MARKS, has_work=ranges.has_work),
+                election=REPAIR,
+                on_every_keeper=True,
+                close=ranges.close,
+                progress=lambda: (ranges.partitions_left, ranges.estimate_bytes_left()),
+                is_behind=lambda: ranges.partitions_left > 0,
+                patience=WHOLE_BLOB_PATIENCE,
+            ),
+            Job(
+                "quarantine",
+                self.repair.quarantine.work,
+                every_seconds=0.5,
+                is_idle=self._is_quarantine_idle,
+                election=REPAIR,
+                on_every_keeper=True,
+                progress=lambda: self.repair.quarantine.waiting,
+                patience=WHOLE_BLOB_PATIENCE,
+            ),
+            Job("census", self._count_blobs, 5.0, lets_drives_idle=True, election=REPAIR),
+            Job(
+                "moves",
+                self.moves.work,
+                every_seconds=1.0,
+                is_idle=self._clients.topology.is_stable_since,
+                election=REPAIR,
+                status=self._moves_status,
+            ),
+            Job(
+                "re-encoding",
+                reencode.work,
+                every_seconds=1.0,
+                is_idle=idle_without(keys.REDUCED_WIDTH),
+                status=lambda: with_rate(
+                    reencode.progress, "objects", reencode.progress.done, reencode.progress.pending
+                ),
+                progress=lambda: reencode.progress.done,
+            ),
+        ]
+
+    def _reclaiming_jobs(self) -> list[Job]:
+        garbage, sweep, with_rate = self.garbage, self.sweep, self._estimates.with_rate
+        has_no_garbage = self._build_idle_check(keys.GARBAGE)
+        return [
+            Job(
+                "garbage",
+                garbage.work,
+                every_seconds=3.0,
+                is_idle=has_no_garbage,
+                deletes=True,
+                share=garbage.share,
+                status=self._garbage_status,
+                progress=lambda: garbage.deleted,
+            ),
+            # The count is a job of its own, so that it stays true while collection is blocked.
+            Job(
+                "garbage-count",
+                lambda: garbage.counts.work(self._may_delete),
+                garbage_counts.COUNT_INTERVAL_SECONDS,
+                rest_factor=garbage_counts.REST_FACTOR,
+                is_idle=has_no_garbage,
+                election="garbage",
+            ),
+            Job(
+                "sweep",
+                sweep.work,
+                min(SWEEP_POLL_SECONDS, sweep.every_seconds),
+                sweep.first_after_seconds,
+                is_due=sweep.is_due,
+                lets_drives_idle=True,
+                gives_way=True,
+                deletes=True,
+                cost=Cost.MEDIUM,
+                drop=sweep.forget,
+                status=lambda: with_rate(
+                    sweep.progress, "shards", sweep.scanned_shards, sweep.progress.left
+                ),
+            ),
+            Job("uploads", self.ended_uploads.work, every_seconds=60.0, first_after_seconds=5.0),
+        ]
+
+    def _checking_jobs(self) -> list[Job]:
+        scrub, snapshot, monitor = self.scrub, self.snapshot, self.speeds
+        jobs = [
+            Job(
+                "scrub",
+                scrub.work,
+                scrub.every_seconds,
+                first_after_seconds=2.0,
+                lets_drives_idle=True,
+                gives_way=True,
+                position=scrub.position,
+                drop=scrub.close,
+                status=lambda: self._estimates.with_rate(
+                    scrub.status(), "bytes", scrub.progress.bytes
+                ),
+                is_behind=lambda: True,  # its tasks do the work, and a pass never pauses
+            ),
+            Job(
+                "snapshot",
+                self._snapshot_metadata,
+                snapshot.pause_seconds,
+                snapshot.first_after_seconds,
+                cost=Cost.HEAVY,
+                status=self._snapshot_status,
+                progress=lambda: snapshot.parts_written,
+                is_behind=self._is_snapshot_behind,
+            ),
+            Job("sightings", self._record_last_seen, SIGHTING_SECONDS, first_after_seconds=1.0),
+            Job(
+                speeds.NAME,
+                monitor.work,
+                speeds.EVERY_SECONDS,
+                first_after_seconds=speeds.EVERY_SECONDS,
+                cost=None,
+                step_aside_seconds=lambda: speeds.STEP_ASIDE_SECONDS * monitor.should_step_aside,
+                drop=monitor.forget,
+            ),
+            Job(
+                "ldap",
+                self.ldap.work,
+                LDAP_POLL_SECONDS,
+                rest_factor=0.0,
+                is_idle=self._build_idle_check(
+                    changes=[keys.LDAP_SETTINGS], has_work=self.ldap.is_due
+                ),
+                cost=None,  # only the keeper that has published a problem withdraws it
+                status=lambda: self.ldap.status,
+            ),
+        ]
+        if isinstance(clock := self._clients.clock, StoreClock):  # simulations have their own time
+            jobs.append(Job("time", clock.work, every_seconds=1.0))
+        return jobs
+
+    def _delivery_jobs(self) -> list[Job]:
+        events, replicas = self.notifications, self.replications
+        idle_without, with_rate = self._build_idle_check, self._estimates.with_rate
+        return [
+            Job(
+                "notifications",
+                self._deliver_notifications,
+                every_seconds=1.0,
+                is_idle=idle_without(keys.EVENTS),
+                cost=Cost.MEDIUM,
+                drop=events.close,
+                close=self._event_targets.close,
+                status=lambda: with_rate(
+                    events.status(), "events", events.delivered, events.waiting
+                ),
+                progress=lambda: events.delivered,
+                has_workers=True,
+            ),
+            Job(
+                "replication",
+                replicas.work,
+                every_seconds=1.0,
+                is_idle=idle_without(keys.REPLICATIONS, keys.BACKFILLS),
+                cost=Cost.MEDIUM,
+                drop=replicas.close,
+                status=lambda: with_rate(
+                    replicas.status(), "versions", replicas.sent, replicas.waiting
+                ),
+                progress=lambda: replicas.sent,
+                has_workers=True,
+            ),
+        ]
+
+    def _bucket_jobs(self) -> list[Job]:
+        lifecycle, history, reports = self.lifecycle, self.bucket_history, self.inventories
+        idle_without, with_rate = self._build_idle_check, self._estimates.with_rate
+        return [
+            Job(
+                "lifecycle",
+                lifecycle.work,
+                lifecycle.every_seconds,
+                cost=Cost.MEDIUM,
+                status=lambda: with_rate(
+                    lifecycle.progress, "records", lifecycle.progress.processed_record_count
+                ),
+                progress=lambda: lifecycle.progress.processed_record_count,
+            ),
+            Job(
+                "bucket-history",
+                history.work,
+                every_seconds=1.0,
+                is_idle=idle_without(keys.HISTORY_HEADS, has_work=history.has_work),
+                cost=Cost.MEDIUM,
+                drop=history.forget,
+                status=history.status,
+            ),
+            Job(
+                "rewinds",
+                self.rewinds.work,
+                REWIND_POLL_SECONDS,
+                is_idle=idle_without(keys.RUNNING_REWINDS),
+            ),
+            Job(
+                "inventories",
+                reports.work,
+                reports.every_seconds,
+                status=lambda: with_rate(JobRateStatus(), "records", reports.listed),
+            ),
+            Job("sizes", self.sizes.work, every_seconds=60.0, first_after_seconds=10.0),
+            Job(
+                "accounting",
+                self.accounting.work,
+                QUOTA_PUBLISH_INTERVAL_SECONDS,
+                cost=Cost.HEAVY,
+                close=self.accounting.close,
+                status=lambda: copy(self.accounting.progress),
+            ),
+        ]
+
+    # -- Statuses --
+
+    def _moves_status(self) -> ShardMovesStatus:
+        repair = self._repair_status()
         is_moving = self._clients.topology.map.open_epochs and repair.partitions_left
         bytes_left = repair.bytes_left if is_moving else None
-        moves = with_rate(self.moves.status(), "bytes", repair.moved_bytes, bytes_left)
+        moves = self._estimates.with_rate(
+            self.moves.status(), "bytes", repair.moved_bytes, bytes_left
+        )
         if is_moving:  # rebuilds count toward the bytes that are left, so their rate counts too
             moves.eta_seconds = repair.bytes_eta_seconds
-        snapshot = with_rate(self.snapshot.status(), "parts", self.snapshot.parts_written)
-        snapshot.unconfirmed = float(self.guard.is_held)
-        snapshot.behind = float(self.guard.is_behind)
-        deleting = GarbageStatus(pending=garbage.pending, read_bytes=garbage.read_bytes)
-        statuses = JobStatuses(
-            repair=repair,
-            moves=moves,
-            garbage=with_rate(deleting, "entries", garbage.deleted, garbage.pending),
-            reencoding=with_rate(reencoding, "objects", reencoding.done, reencoding.pending),
-            sweep=with_rate(sweep.progress, "shards", sweep.scanned_shards, sweep.progress.left),
-            scrub=with_rate(self.scrub.status(), "bytes", self.scrub.progress.bytes),
-            snapshot=snapshot,
-            lifecycle=with_rate(lifecycle, "records", lifecycle.processed_record_count),
-            inventories=with_rate(JobRateStatus(), "records", self.inventories.listed),
-            replication=with_rate(
-                replications.status(), "versions", replications.sent, replications.waiting
-            ),
-            notifications=with_rate(
-                notifications.status(), "events", notifications.delivered, notifications.waiting
-            ),
-            accounting=copy(self.accounting.progress),
-            bucket_history=self.bucket_history.status(),
-            ldap=self.ldap.status,
-            departures=self.departures_status(),
-        )
-        for job, failures in self.failures.items():
-            statuses.add_failures(job, failures)
-        return statuses
+        return moves
+
+    def _garbage_status(self) -> GarbageStatus:
+        totals = self.garbage.totals()
+        status = GarbageStatus(pending=totals.pending, read_bytes=totals.read_bytes)
+        return self._estimates.with_rate(status, "entries", totals.deleted, totals.pending)
+
+    def _snapshot_status(self) -> SnapshotStatus:
+        snapshot = self.snapshot
+        status = self._estimates.with_rate(snapshot.status(), "parts", snapshot.parts_written)
+        status.unconfirmed, status.behind = float(self.guard.is_held), float(self.guard.is_behind)
+        return status
+
+    def _is_snapshot_behind(self) -> bool:
+        status = self.snapshot.status()
+        is_overdue = bool(status.running) or status.age_seconds > SNAPSHOT_BEHIND_SECONDS
+        return is_overdue and not self.guard.is_held
 
     def _repair_status(self) -> RepairStatus:
         job, totals, topology = self.repair.scan, self.repair.totals(), self._clients.topology
@@ -270,24 +531,11 @@ class BackgroundJobs:
     def _slots_of(self, drives: frozenset[DriveId]) -> list[int]:
         return sorted(d.slot for d in self._clients.topology.map.drives if d.drive_id in drives)
 
+    # -- Conditions and steps --
+
     async def _may_delete(self) -> bool:
         await self.guard.refresh()
         return self.guard.may_delete
-
-    def _guard_with_trusted_metadata(self, work: Step) -> Step:
-        """Wrap a job that deletes, so that it pauses while the metadata may be incomplete.
-
-        After an unconfirmed rebuild, or with metadata older than the drives, unreferenced shards
-        may be an object's only copy. The same holds if the metadata store has lost a key.
-        """
-
-        async def confirmed() -> bool | None:
-            if not await self._may_delete():
-                return False
-            await self._clients.metastore.verify()
-            return await work()
-
-        return confirmed
 
     def _should_drives_idle(self) -> bool:
         clock, topology = self._clients.clock, self._clients.topology
@@ -295,17 +543,11 @@ class BackgroundJobs:
             clock.monotonic() - STEADY_BEFORE_REST_SECONDS
         )
 
-    def _skip_while_drives_idle(self, work: Step) -> Step:
-        """Wrap a routine job, so that it starts no work in the drives' scheduled idle periods."""
-        has_more: bool | None = True
-
-        async def step() -> bool | None:
-            nonlocal has_more
-            if has_more or not self._should_drives_idle():
-                has_more = await work()
-            return has_more
-
-        return step
+    def _is_rebuilding(self) -> bool:
+        totals, now = self.repair.totals(), self._clients.clock.monotonic()
+        if totals.rebuilt != self._rebuilt_shards:
+            self._rebuilt_shards, self._rebuilt_at = totals.rebuilt, now
+        return totals.partitions_left > 0 and now - self._rebuilt_at < REBUILD_QUIET_SECONDS
 
     async def _count_blobs(self) -> None:
         """Record the schemes that the last count found, and count again if that is due."""
@@ -326,11 +568,6 @@ class BackgroundJobs:
 
     async def _record_last_seen(self) -> None:
         await (self.last_seen.poll() if self._should_drives_idle() else self.last_seen.work())
-
-    async def _sweep_orphans(self) -> bool | None:
-        if not await self.sweep.is_due():
-            return False
-        return await self._guard_with_trusted_metadata(self.sweep.work)()
 
     async def _deliver_notifications(self) -> bool:
         await self._event_targets.close_idle()
@@ -372,129 +609,3 @@ class BackgroundJobs:
         return not self.repair.quarantine.waiting and topology.is_stable_without_repairs_since(
             begun
         )
-
-    def jobs(self) -> list[Job]:
-        """Return the jobs. The "moves" and "census" jobs need this keeper's shard scan."""
-        idle_without, scan, ranges = self._build_idle_check, self.repair.scan, self.repair.ranges
-        collect_garbage = self._guard_with_trusted_metadata(self.garbage.work)
-        is_stable_since = self._clients.topology.is_stable_since
-        jobs = [
-            Job(
-                "repair",
-                self._repair,
-                every_seconds=0.5,
-                is_idle=idle_without(
-                    keys.DAMAGE_MARKS, changes=[keys.METADATA_REBUILT], has_work=scan.has_work
-                ),
-            ),
-            Job(
-                "ranges",
-                ranges.work,
-                every_seconds=0.0,
-                rest_factor=0.0,
-                # A damage mark leads to a request, which a job that is awake takes up at once.
-                is_idle=idle_without(REQUEST_PREFIX, keys.DAMAGE_MARKS, has_work=ranges.has_work),
-                election=REPAIR,
-                on_every_keeper=True,
-            ),
-            Job(
-                "quarantine",
-                self.repair.quarantine.work,
-                every_seconds=0.5,
-                is_idle=self._is_quarantine_idle,
-                election=REPAIR,
-                on_every_keeper=True,
-            ),
-            Job(
-                "census",
-                self._skip_while_drives_idle(self._count_blobs),
-                every_seconds=5.0,
-                election=REPAIR,
-            ),
-            Job("garbage", collect_garbage, every_seconds=3.0, is_idle=idle_without(keys.GARBAGE)),
-            Job("re-encoding", self.reencode.work, 1.0, is_idle=idle_without(keys.REDUCED_WIDTH)),
-            Job(
-                "sweep",
-                self._skip_while_drives_idle(self._sweep_orphans),
-                min(SWEEP_POLL_SECONDS, self.sweep.every_seconds),
-                self.sweep.first_after_seconds,
-            ),
-            Job(
-                "scrub",
-                self._skip_while_drives_idle(self.scrub.work),
-                self.scrub.every_seconds,
-                first_after_seconds=2.0,
-                drop=self.scrub.close,
-            ),
-            Job(
-                "snapshot",
-                self._snapshot_metadata,
-                self.snapshot.pause_seconds,
-                first_after_seconds=self.snapshot.first_after_seconds,
-            ),
-            Job("uploads", self.ended_uploads.work, every_seconds=60.0, first_after_seconds=5.0),
-            Job("sightings", self._record_last_seen, SIGHTING_SECONDS, first_after_seconds=1.0),
-            Job("sizes", self.sizes.work, every_seconds=60.0, first_after_seconds=10.0),
-            Job(
-                speeds.NAME,
-                self.speeds.work,
-                speeds.EVERY_SECONDS,
-                first_after_seconds=speeds.EVERY_SECONDS,
-                drop=self.speeds.forget,
-                step_aside_seconds=lambda: (
-                    speeds.STEP_ASIDE_SECONDS if self.speeds.should_step_aside else 0
-                ),
-            ),
-            Job("accounting", self.accounting.work, every_seconds=QUOTA_PUBLISH_INTERVAL_SECONDS),
-            Job("lifecycle", self.lifecycle.work, every_seconds=self.lifecycle.every_seconds),
-            Job(
-                "bucket-history",
-                self.bucket_history.work,
-                every_seconds=1.0,
-                drop=self.bucket_history.forget,
-                is_idle=idle_without(keys.HISTORY_HEADS, has_work=self.bucket_history.has_work),
-            ),
-            Job(
-                "rewinds",
-                self.rewinds.work,
-                REWIND_POLL_SECONDS,
-                is_idle=idle_without(keys.RUNNING_REWINDS),
-            ),
-            Job("inventories", self.inventories.work, self.inventories.every_seconds),
-            Job(
-                "notifications",
-                self._deliver_notifications,
-                every_seconds=1.0,
-                drop=self.notifications.close,
-                is_idle=idle_without(keys.EVENTS),
-            ),
-            Job(
-                "replication",
-                self.replications.work,
-                every_seconds=1.0,
-                drop=self.replications.close,
-                is_idle=idle_without(keys.REPLICATIONS, keys.BACKFILLS),
-            ),
-            Job(
-                "ldap",
-                self.ldap.work,
-                LDAP_POLL_SECONDS,
-                rest_factor=0.0,
-                is_idle=idle_without(changes=[keys.LDAP_SETTINGS], has_work=self.ldap.is_due),
-            ),
-            Job("moves", self.moves.work, 1.0, is_idle=is_stable_since, election=REPAIR),
-        ]
-        if isinstance(clock := self._clients.clock, StoreClock):  # simulations have their own time
-            jobs.append(Job("time", clock.work, every_seconds=1.0))
-        return jobs
-
-    async def close(self) -> None:
-        """Release the jobs' connections. Call this after the runner has stopped."""
-        for watch in self._watches:
-            await watch.close()
-        await self.repair.ranges.close()
-        await self.scrub.close()
-        await self.notifications.close()
-        await self.replications.close()
-        await self._event_targets.close()
-        await self.accounting.close()

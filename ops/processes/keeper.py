@@ -12,7 +12,6 @@ from ops.admin.backend.traffic import WorkerTraffic
 from ops.admin.bucket_history.store_default import DefaultRetentionOption
 from ops.canary.canary import Canary
 from ops.config.process_settings import ProcessSettings
-from ops.keeper.framework.runner import Keeper
 from ops.keeper.jobs import BackgroundJobs
 from ops.processes.audit import open_audit_log, reopen_on_sighup
 from ops.runtime.process_metrics import ProcessMonitor
@@ -71,8 +70,7 @@ async def run_keeper(
     try:
         await port.start()
         ready()
-        keeper = Keeper(duties.jobs(), clients.clock, duties.failures)
-        await run_until_first_ends(port.serve_until(stop), keeper.run())
+        await run_until_first_ends(port.serve_until(stop), duties.sole_keeper.run())
     finally:
         watch.stop()
         default_keep.stop()
@@ -84,5 +82,6 @@ async def run_keeper(
         if audit_log is not None:
             await audit_log.lines.close()
         await traffic.close()
-        await duties.close()  # its usage checkpoint must be the last write
+        await duties.close()
+        await duties.sole_keeper.close()  # its usage checkpoint must be the last write
         await clients.close()

@@ -6,7 +6,7 @@ import logging
 import socket
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 
 import msgspec
 
@@ -19,10 +19,11 @@ from ops.config.process_settings import (
     ProcessSettings,
     process_settings,
 )
+from ops.keeper.framework import elections, publisher
+from ops.keeper.framework.job import Job
 from ops.keeper.framework.roster import REPAIR, ClusterRoster
-from ops.keeper.framework.runner import Job, Keeper, Step
+from ops.keeper.framework.runner import Keeper
 from ops.keeper.gc import revision_compaction
-from ops.keeper.job_status import JobStatus
 from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import SHUTDOWN_TIMEOUT_SECONDS
 from ops.keeper.repair.absent_drives import OfflineDriveMonitor
@@ -37,17 +38,10 @@ from ops.processes.sockets import open_port
 from ops.store.clients import Clients, connect_cluster
 from ops.store.map_store import MapStore
 from placement.errors import MetastoreUnavailable
-from placement.membership.leadership import NO_TERM, Leadership
+from placement.membership.leadership import Leadership
 from placement.metastore.interface import Compare
 from placement.runtime.cpu_pressure import CpuPressure, CpuPressureMeter, no_cpu_pressure
-from placement.runtime.supervised_tasks import cancel_and_wait, gather_all, run_until_first_ends
-
-CHECK_INTERVAL_SECONDS = 1.0
-STATUS_PUBLISH_INTERVAL_SECONDS = 2.0
-ESTIMATE_PUBLISH_INTERVAL_SECONDS = 10.0
-"""How often a job's status is published if only its age, ETA and rate have changed."""
-_ESTIMATE_FIELDS = ("age_seconds", "eta_seconds", "per_second")
-log = logging.getLogger("ostraka.keeper")
+from placement.runtime.supervised_tasks import run_until_first_ends
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,13 +107,6 @@ class ClusterJobs:
         assert clients.member is not None
         self._clients = clients
         self._leadership = leadership
-        self._terms: dict[str, int] = {}
-        """For each job, the leadership term in which this keeper last started it."""
-        self._has_worked: set[str] = set()
-        """The jobs whose last step this keeper ran as their leader."""
-        self._elections = {"last-seen": "sightings"}
-        """The election whose winner publishes each job's status."""
-        self._published: dict[str, object] = {}
         maps = MapStore(clients.metastore)
         self.departures = OfflineDriveMonitor(
             clients.membership, maps, clients.member.view, clients.clock, grace_seconds
@@ -134,13 +121,38 @@ class ClusterJobs:
             node_runs=lambda: NodeProcessIds.from_records(membership.nodes, membership.drives),
         )
         self.duties = BackgroundJobs(clients, roles, encryption, cpu_pressure)
-        self.duties.departures_status = self.departures.status
         self.compaction = revision_compaction.RevisionCompaction(clients.membership, clients.clock)
+        # A new leader of repair would have to verify the shards again.
+        self.elections = elections.Elections(
+            clients.membership,
+            leadership,
+            clients.topology,
+            clients.clock,
+            self._prepare_term,
+            immovable=[REPAIR],
+        )
+        self._publisher = publisher.StatusPublisher(
+            clients.membership, leadership, self.elections, clients.clock
+        )
 
+    @cached_property
     def keeper(self) -> Keeper:
+        jobs = self.jobs()
+        keeper = Keeper(jobs, self._clients.clock, self.duties.conditions, self.elections)
+        self.elections.add_jobs(keeper.jobs.values())
+        self._publisher.add_jobs(keeper.jobs)
+        return keeper
+
+    def jobs(self) -> list[Job]:
         everywhere = partial(Job, election=REPAIR, on_every_keeper=True)
-        jobs = [
-            *self.duties.jobs(),
+        return [
+            *(self._with_fence_check(j) if j.name == "moves" else j for j in self.duties.jobs()),
+            everywhere(
+                "elections",
+                self.elections.work,
+                elections.CHECK_INTERVAL_SECONDS,
+                is_idle=self.elections.is_idle,
+            ),
             # Every keeper compacts. A full etcd grants no leases, so a restarted keeper could not
             # become the leader just when compaction is needed.
             everywhere("history", self.compaction.work, revision_compaction.EVERY_SECONDS),
@@ -152,94 +164,39 @@ class ClusterJobs:
                 every_seconds=1.0,
                 is_idle=lambda _: not self.departures.has_work(),
                 on_every_keeper=True,
+                status=self.departures.status,
             ),
-            everywhere("progress", self._publish_job_statuses, STATUS_PUBLISH_INTERVAL_SECONDS),
+            everywhere("progress", self._publisher.work, publisher.EVERY_SECONDS),
             # Every keeper records when drives were last seen, in case the leader fails together
             # with them.
             everywhere("drive watch", self.duties.last_seen.poll, SIGHTING_SECONDS),
         ]
-        self._elections.update({job.name: job.election for job in jobs})
-        jobs = [job if job.on_every_keeper else self._require_leadership(job) for job in jobs]
-        return Keeper(jobs, self._clients.clock, self.duties.failures, self._can_job_stay_idle)
 
-    def _can_job_stay_idle(self, job: Job, begun: float) -> bool:
-        """Return whether a job has no work here, and neither drives nor leaders have changed.
+    def _with_fence_check(self, job: Job) -> Job:
+        async def work() -> bool | None:
+            if await self._fence.is_intact():
+                return await job.work()
+            await self._leadership.resign(REPAIR)  # no epoch could be closed in this term
+            return False
 
-        Drives are checked too, because the failure of a leader's machine may also stall the etcd
-        watch that would report the change of leader.
-        """
-        if job.on_every_keeper:
-            is_idle = job.is_idle(begun)
-        elif self._leadership.term(job.election) == NO_TERM:
-            is_idle = job.name not in self._has_worked  # else its work must be dropped first
-        else:
-            is_idle = job.name in self._has_worked and job.is_idle(begun)
-        is_steady = self._clients.topology.is_stable_since(begun)
-        return (
-            is_idle and is_steady and self._leadership.has_stable_leader_since(job.election, begun)
-        )
+        return msgspec.structs.replace(job, work=work)
 
-    def _require_leadership(self, job: Job) -> Job:
-        work, name = job.work, job.election
-
-        async def led() -> bool | None:
-            self._has_worked.discard(job.name)
-            if job.drop is not None and self._leadership.term(name) != self._terms.get(name):
-                await job.drop()  # another keeper may have taken the work over
-            if not await self._leadership.try_acquire(name) or not await self._prepare_job_for_term(
-                name
-            ):
-                await asyncio.sleep(CHECK_INTERVAL_SECONDS)
-                return False
-            if job.name == "moves" and not await self._fence.is_intact():
-                await self._leadership.resign(name)  # no epoch could be closed in this term
-                return False
-            has_more = await self._run_while_leader(name, work)
-            self._has_worked.add(job.name)
-            if job.step_aside_seconds and (seconds := job.step_aside_seconds()):
-                await self._leadership.resign(name)
-                await self._clients.clock.sleep(seconds)
-            return has_more
-
-        return msgspec.structs.replace(job, work=led)
-
-    async def _prepare_job_for_term(self, name: str) -> bool:
-        """Prepare a job for this keeper's leadership term, and return False if the term has ended.
+    async def _prepare_term(self, election: str, term: int) -> bool:
+        """Prepare for a leadership term, and return False if the term has ended.
 
         A new term reloads the cluster map, because the watch may lag, and discards the shard scan's
         results from earlier terms. Raises MetastoreUnavailable.
         """
-        term = self._leadership.term(name)
-        if self._terms.get(name) != term:
-            await self._clients.topology.refresh()
-            # Nothing is awaited after this, so the new term never vouches for an earlier scan.
-            if name == REPAIR and not await self._fence.begin(term):
+        await self._clients.topology.refresh()
+        if election == REPAIR:
+            if not await self._fence.begin(term):
                 return False
-        # Another job with the same leader may have started the term during the refresh.
-        if self._terms.get(name) != term and term != NO_TERM:
-            if name == REPAIR:
-                self.duties.repair.scan.restart()
-            self._terms[name] = term
-        return term != NO_TERM
+            # Nothing is awaited after this, so the new term never vouches for an earlier scan.
+            self.duties.repair.scan.restart()
+        return True
 
     def _repair_leader_preconditions(self) -> tuple[Compare, ...]:
         return self._fence.conditions(uses_single_metastore=self._clients.uses_single_metastore)
-
-    async def _run_while_leader(self, name: str, work: Step) -> bool | None:
-        """Run `work`, and cancel it as soon as this keeper may have lost the leadership."""
-        task, term = asyncio.ensure_future(work()), self._terms[name]
-        try:
-            while not task.done():
-                await asyncio.wait({task}, timeout=CHECK_INTERVAL_SECONDS)
-                if self._leadership.term(name) != term and not task.done():
-                    log.warning("stopping the job %s: this keeper is no longer its leader", name)
-                    break
-            else:
-                return task.result()
-        finally:
-            if not task.done():
-                await cancel_and_wait(task)
-        return False
 
     async def finish(self) -> None:
         """At shutdown, copy the last metadata changes to the drives if this keeper leads that
@@ -255,29 +212,9 @@ class ClusterJobs:
         leads = await self._leadership.try_acquire("departures")
         await self.departures.work(decides=leads)
 
-    async def _publish_job_statuses(self) -> None:
-        # Concurrent writes share one transaction, so each process's watch of the map wakes once.
-        await gather_all(
-            self._publish_status(name, status)
-            for name, status in self.duties.statuses().items()
-            if self._elections.get(name, name) in self._leadership.led_jobs
-        )
-
-    async def _publish_status(self, name: str, status: JobStatus) -> None:
-        fields = msgspec.to_builtins(status)
-        version = (
-            {
-                field: value
-                for field, value in fields.items()
-                if not field.endswith(_ESTIMATE_FIELDS)
-            },
-            self._leadership.term(self._elections.get(name, name)),
-            round(self._clients.clock.monotonic()) // ESTIMATE_PUBLISH_INTERVAL_SECONDS,
-        )
-        if version != self._published.get(name):
-            self._published.pop(name, None)  # a write that fails may still be applied
-            await self._leadership.publish(name, msgspec.json.encode(fields))
-            self._published[name] = version
+    async def close(self) -> None:
+        await self.duties.close()
+        await self.keeper.close()
 
 
 async def run_cluster_keeper(
@@ -300,9 +237,9 @@ async def run_cluster_keeper(
         jobs = ClusterJobs(
             clients, leadership, options.grace_seconds, settings.encryption, CpuPressureMeter()
         )
-        stack.push_async_callback(jobs.duties.close)
+        stack.push_async_callback(jobs.close)
         ready()
         print_status(f"ready keeper {options.name}")
-        await run_until_first_ends(port.serve_until(stop), jobs.keeper().run())
+        await run_until_first_ends(port.serve_until(stop), jobs.keeper.run())
         if stop.is_set():
             await jobs.finish()

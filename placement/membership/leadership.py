@@ -46,7 +46,8 @@ class Leadership:
         self._trusted_until = 0.0
         self._renewing = asyncio.Lock()
         self._held: dict[str, int] = {}
-        self._led_by_others: set[str] = set()
+        self._resigning: dict[str, int] = {}
+        """The terms that this process has given up, and whose keys may still exist."""
         self._leaders = KeyWatch(metastore, clock, prefixes=[LEADERS])
         self._published: dict[str, tuple[int, bytes]] = {}
         self._task: asyncio.Task[None] | None = None
@@ -76,13 +77,19 @@ class Leadership:
         """
         return self._held.get(job, NO_TERM) if self._is_lease_fresh else NO_TERM
 
-    def has_stable_leader_since(self, job: str, moment: float) -> bool:
-        """Return whether a job has a leader, and no leader has changed since `try_acquire` ran.
+    @property
+    def lease(self) -> int:
+        """The id of this process's latest lease, which may have expired, or 0."""
+        return self._lease
 
-        `moment` is the monotonic time before that call.
-        """
-        has_leader = job in self._held or job in self._led_by_others
-        return has_leader and self._is_lease_fresh and self._leaders.is_unchanged_since(moment)
+    @property
+    def trusted_lease(self) -> int:
+        """The id of this process's lease, or 0 if that may have expired."""
+        return self._lease if self._is_lease_fresh else 0
+
+    def is_unchanged_since(self, moment: float) -> bool:
+        """Return whether no leader has changed since a monotonic time, as far as a watch shows."""
+        return self._is_lease_fresh and self._leaders.is_unchanged_since(moment)
 
     @property
     def _is_lease_fresh(self) -> bool:
@@ -94,7 +101,7 @@ class Leadership:
         await self._ensure_lease()
         if job in self._held:
             return True
-        self._led_by_others.discard(job)
+        await self._finish_resigning(job)
         key, lease = leader_key(job), self._lease
         try:
             # Read first, because every etcd member flushes even a transaction that fails.
@@ -107,10 +114,7 @@ class Leadership:
         except LeaseNotFound:
             self._trusted_until = 0.0
             return False
-        if stored is None:
-            return False
-        if stored.lease != lease:
-            self._led_by_others.add(job)
+        if stored is None or stored.lease != lease:
             return False
         if lease != self._lease:
             return False  # The lease has just expired, and the key expires with it.
@@ -121,10 +125,20 @@ class Leadership:
     async def resign(self, job: str) -> None:
         """Give up this process's leadership of a job. Raises MetastoreUnavailable."""
         if term := self._held.pop(job, NO_TERM):
+            self._resigning[job] = term
+            self._published.clear()  # the next leader overwrites the job's progress
+        await self._finish_resigning(job)
+
+    async def _finish_resigning(self, job: str) -> None:
+        """Delete the key of a term that was given up. A delete that has failed may still be
+        applied, so that term must never be taken up again.
+        """
+        if term := self._resigning.get(job):
             key = leader_key(job)
             await self._metastore.txn(
                 Txn((key_unchanged_condition(key, term),), (DeleteRange(key),))
             )
+            self._resigning.pop(job, None)
 
     async def put_leased(self, key: bytes, value: bytes) -> int:
         """Write a key that lives as long as this process's lease, and return the revision.

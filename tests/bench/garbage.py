@@ -22,7 +22,8 @@ from typing import Any
 
 from gateway.metadata.records import BlobRef
 from ops.keeper.batches import chunks
-from ops.keeper.framework.runner import Job, Keeper
+from ops.keeper.framework.job import Job
+from ops.keeper.framework.runner import Keeper
 from ops.keeper.gc import garbage
 from ops.keeper.repair.shard_scan import PAGE_RECORDS, blobs_per_lookup, locate_blobs
 from placement.hashing import Placement

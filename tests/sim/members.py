@@ -14,7 +14,6 @@ from gateway.operations.registry import OPERATIONS
 from gateway.s3.authentication import SignatureClaim
 from gateway.s3.message import Principal, S3Request
 from gateway.s3.signature import UNSIGNED_PAYLOAD, VerifiedSignature
-from ops.keeper.framework.runner import Keeper
 from ops.keeper.speeds import monitor as speeds
 from ops.processes.keeper_command import ClusterJobs
 from ops.processes.node.drives import UNASSIGNED_SLOT
@@ -284,14 +283,14 @@ class SimKeeper:
         self.jobs = ClusterJobs(clients, leadership, self._grace_seconds)
         sweep = self.jobs.duties.sweep
         sweep.every_seconds = min(sweep.every_seconds, self._sweep_seconds)
-        keeper = self.jobs.keeper()
-        (self._speed_check,) = [job for job in keeper._jobs if job.name == speeds.NAME]
-        keeper._jobs.remove(self._speed_check)
-        for job in keeper._jobs:
+        keeper = self.jobs.keeper
+        self._speed_check = keeper.jobs.pop(speeds.NAME)
+        for job in (steps.job for steps in keeper.jobs.values()):
             job.every_seconds = min(job.every_seconds, self._sweep_seconds)
             job.first_after_seconds = min(job.first_after_seconds, 5.0)
         await keeper.run()
 
     def start_speed_check(self) -> None:
         """Start the job that finds slow hardware, which only scenarios keep slow for long enough."""
-        self.process.start(Keeper([self._speed_check], self.process).run())
+        assert self.jobs is not None
+        self.process.start(self.jobs.keeper._run_job_loop(self._speed_check))

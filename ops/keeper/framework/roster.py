@@ -5,8 +5,9 @@ in the order of their keys. A keeper that sees the roster change writes its key 
 revision of that write is its new term. Two keepers can briefly believe that they lead the same
 range. That is safe, because `terms` lets only the later term delete shards.
 
-A keeper of an earlier release is not in the roster. While one leads the job `repair`, it does all
-the repair work alone, as it expects to, and the roster leads no ranges.
+A keeper from before release 0.3.0 is not in the roster. While one leads the job `repair`, it does
+all the repair work alone, as it expects to, and the roster leads no ranges. A keeper of release
+0.3.0 shares the repair, but no other job.
 """
 
 import logging
@@ -55,6 +56,21 @@ class Assignment(msgspec.Struct, frozen=True):
     keeper_count: int = 1
     is_active: bool = True
     """False while a keeper of an earlier release does all the repair work alone."""
+
+
+class Leaders(msgspec.Struct, frozen=True):
+    """The keepers in the roster and the winners of all elections, each identified by its lease."""
+
+    keepers: tuple[int, ...]
+    holders: dict[str, int]
+    do_all_share_jobs: bool
+    """Whether the roster has keepers, and none of them is of an earlier release."""
+
+
+class _Abilities(msgspec.Struct):
+    """The fields that a roster entry has besides those of `KeeperReport`."""
+
+    shares_jobs: bool = False
 
 
 class _KeeperList(NamedTuple):
@@ -158,7 +174,8 @@ class ClusterRoster:
             self._report = report
 
     async def _write(self, report: KeeperReport) -> int:
-        return await self._leadership.put_leased(self._key, msgspec.json.encode(report))
+        entry = msgspec.to_builtins(report) | msgspec.to_builtins(_Abilities(shares_jobs=True))
+        return await self._leadership.put_leased(self._key, msgspec.json.encode(entry))
 
     async def _read_members(self) -> _KeeperList:
         found, leader = await self._membership.read(
@@ -170,6 +187,26 @@ class ClusterRoster:
             [(kv.key, kv.create_revision) for kv in found.kvs],
             is_active=all(kv.lease in leases for kv in leader.kvs),
         )
+
+
+async def read_leaders(membership: Metastore) -> Leaders:
+    """Read the roster and all elections at one revision. Raises MetastoreUnavailable."""
+    found = (await membership.range(Range(LEADERS, prefix_end(LEADERS)))).kvs
+    roster = [kv for kv in found if kv.key.startswith(ROSTER_PREFIX)]
+    # Release 0.1.0 could leave a key without a lease, which any keeper may replace.
+    elections = [kv for kv in found if kv.lease and not kv.key.startswith(ROSTER_PREFIX)]
+    return Leaders(
+        tuple(kv.lease for kv in roster),
+        {kv.key[len(LEADERS) :].decode(errors="replace"): kv.lease for kv in elections},
+        do_all_share_jobs=bool(roster) and all(_shares_jobs(kv.value) for kv in roster),
+    )
+
+
+def _shares_jobs(entry: bytes) -> bool:
+    try:
+        return msgspec.json.decode(entry, type=_Abilities).shares_jobs
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return False
 
 
 def _decode_report(value: bytes) -> KeeperReport:

@@ -6,12 +6,16 @@ claimed entry makes a late commit fail, and records which commit ended the group
 kept until all write windows that were open at its creation have closed
 (`gateway.metadata.transactions.write_windows`). Groups that a client is still reading are kept
 (`gateway.metadata.objects.read_leases`), and so are groups with more than m drives offline.
+
+Each keeper collects a share of the queue. Two keepers may safely collect the same entry, because
+each waits its own grace period, and all writes compare the entry's revision.
 """
 
 import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -23,6 +27,7 @@ from gateway.objects.errors import ObjectsError
 from gateway.objects.manifest import decode_parts
 from gateway.objects.store import ObjectStore
 from ops.keeper.batches import BATCH_TXNS, chunks, commit_all, run_concurrently
+from ops.keeper.framework.share import Share
 from ops.keeper.gc.garbage_counts import GarbageCounts
 from ops.keeper.gc.garbage_shards import (
     ShardPlacementSource,
@@ -40,7 +45,6 @@ from placement.metastore.interface import (
     Range,
     Txn,
     key_unchanged_condition,
-    prefix_end,
 )
 from placement.metastore.pages import iter_keys_with_prefix
 from placement.runtime.clock import Clock
@@ -77,6 +81,14 @@ class GarbageEntryState(msgspec.Struct):
     done: bool = False
 
 
+class GarbageTotals(NamedTuple):
+    """The figures of garbage collection on all keepers."""
+
+    pending: int
+    read_bytes: int
+    deleted: int
+
+
 QueueEntry = tuple[KeyValue, GarbageEntryState]
 Claim = tuple[GarbageEntryState, GarbageRecord]
 
@@ -102,9 +114,12 @@ class GarbageCollector:
         self._seen: dict[bytes, GarbageEntryState] = {}
         self._done = 0
         self._pass = 0
-        self._position = keys.GARBAGE
+        self._dropped = 0
+        self.share = Share(self._counters)
+        self._span = self.share.key_span(keys.GARBAGE)
+        self._position = self._span[0]
         self._read_bytes_in_pass = 0
-        self.waiting = GarbageCounts(metastore, clock)
+        self.counts = GarbageCounts(metastore, self.share)
         self.read_bytes = 0
         """The size of deleted objects that are kept because a client is still reading them."""
         self.deleted = 0
@@ -112,8 +127,25 @@ class GarbageCollector:
 
     @property
     def pending(self) -> int:
-        """The number of uncollected entries."""
+        """The number of uncollected entries that this keeper has seen."""
         return len(self._seen) - self._done
+
+    def totals(self) -> GarbageTotals:
+        """Return the figures of all keepers. Only the keeper that counts the queue knows them."""
+        others = self.counts.others
+        return GarbageTotals(
+            max(self.counts.uncollected, self.pending),
+            self.read_bytes + others["read_bytes"],
+            self.deleted + others["deleted"],
+        )
+
+    def _counters(self) -> dict[str, int]:
+        return {
+            "collected": self._done,
+            "dropped": self._dropped,
+            "deleted": self.deleted,
+            "read_bytes": self.read_bytes,
+        }
 
     @property
     def _entries_per_step(self) -> int:
@@ -125,6 +157,7 @@ class GarbageCollector:
 
         If a step fails, its entries wait for the next pass, so they cannot block the others.
         """
+        self._follow_share()
         await self._windows.read()
         due, expired, has_more = await self._read_queue()
         due = await self._exclude_groups_being_read(due)
@@ -132,10 +165,17 @@ class GarbageCollector:
             self._end_pass()
         await self._run_in_batches(self._delete_queue_entries, expired)
         deleted = await self._collect(due)
-        await self.waiting.update(self._done)
         if self._done:
             await self._windows.advance()
         return deleted or has_more
+
+    def _follow_share(self) -> None:
+        """Start a new pass if the share has changed, and forget the entries outside it."""
+        start, end = span = self.share.key_span(keys.GARBAGE)
+        if span != self._span:
+            self._span, self._position, self._read_bytes_in_pass = span, start, 0
+            self._seen = {key: entry for key, entry in self._seen.items() if start <= key < end}
+            self._done = sum(entry.done for entry in self._seen.values())
 
     async def _read_queue(self) -> tuple[list[QueueEntry], list[QueueEntry], bool]:
         """Read pages of the garbage queue until there are enough entries for one batch of work.
@@ -144,7 +184,7 @@ class GarbageCollector:
         """
         due: list[QueueEntry] = []
         expired: list[QueueEntry] = []
-        start, end, has_more = self._position, prefix_end(keys.GARBAGE), True
+        start, end, has_more = self._position, self._span[1], True
         while has_more and max(len(due), len(expired)) < self._entries_per_step:
             page = await self._metastore.range(Range(start, end, limit=PAGE_ENTRIES))
             now = self._clock.monotonic()
@@ -158,9 +198,8 @@ class GarbageCollector:
                     kv.mod_revision
                 ):
                     expired.append((kv, entry))
-            await self.waiting.update(self._done)
             has_more = page.more
-            start = page.next_key or keys.GARBAGE
+            start = page.next_key or self._span[0]
         self._position = start
         return due, expired, has_more
 
@@ -370,7 +409,7 @@ class GarbageCollector:
             if revision:
                 del self._seen[kv.key]
                 self._done -= 1
-                self.waiting.record_entry_deleted()
+                self._dropped += 1
 
 
 def _is_upload(record: GarbageRecord) -> bool:

@@ -121,6 +121,10 @@ class OrphanSweep:
             self._end_pass(current)
         return self._ended_at is None
 
+    async def forget(self) -> None:
+        """Make the next step due, and let it continue from the saved state."""
+        self._pass = self._ended_state = self._ended_at = None
+
     async def _begin_pass(self, state: SweepState) -> SweepPass:
         context = self._context
         self._swept_epoch = context.view().placement.map.epoch

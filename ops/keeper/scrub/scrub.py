@@ -2,7 +2,6 @@
 
 The keeper only keeps the schedule. It asks each drive's node for the steps that are due, and the
 node reads, verifies and quarantines. Every drive has its own task, so no drive waits for another.
-The positions are saved by compare-and-swap, so that another keeper can resume from them.
 """
 
 import asyncio
@@ -14,9 +13,10 @@ from copy import copy
 import msgspec
 
 from gateway.metadata import keys
-from gateway.metadata.records import RecordError, decode, encode
+from gateway.metadata.records import RecordError, decode
 from ops.config.environment import SCRUB_PASS_SECONDS
 from ops.config.intervals import seconds_from_environment
+from ops.keeper.framework.position import SavedPosition
 from ops.keeper.job_status import ScrubStatus
 from ops.keeper.scrub import scrub_plan
 from ops.keeper.scrub.decode_check import DecodeResult, check_blob
@@ -25,8 +25,9 @@ from placement.cluster_map import DriveState
 from placement.errors import PeerUnavailable
 from placement.hashing import Placement
 from placement.ids import DriveId
-from placement.metastore.interface import Metastore, Put, Range, Txn, key_unchanged_condition
+from placement.metastore.interface import Metastore, Range
 from placement.runtime.clock import Clock, Randomness
+from placement.runtime.progress import note_progress
 from placement.runtime.supervised_tasks import cancel_all
 from storage_node.formats.shard import decode_envelope
 from storage_node.interface import NodeInterface
@@ -65,9 +66,8 @@ class Scrub:
         self._randomness = randomness
         self._pass_seconds = scrub_pass_seconds()
         self._passes: dict[DriveId, DrivePass] = {}
-        self._saved: dict[DriveId, DrivePass] = {}
-        self._revision: int | None = None
-        """The revision of the drives' stored scrub positions, or None if they are not loaded."""
+        self.position = SavedPosition(metastore, keys.SCRUB_PASSES, ScrubRecord)
+        self._has_resumed = False
         self._waiting: set[DriveId] = set()
         """The drives whose last step failed."""
         self._samples: deque[bytes] = deque()
@@ -93,19 +93,16 @@ class Scrub:
         )
 
     async def work(self) -> None:
-        """Save each drive's scrub position, and start the scrubs that are due in the background."""
+        """Update the position to save, and start the scrubs that are due in the background."""
         drives = {
             drive.drive_id: drive.node
             for drive in self._placement().map.drives
             if drive.state is not DriveState.OUT
         }
-        if self._revision is None:
-            await self._load(list(drives))
+        if not self._has_resumed:
+            self._passes, self._has_resumed = await self._saved_passes(list(drives)), True
         self._passes = scrub_plan.passes_for_drives(self._passes, drives, self._clock.now_ms())
-        if not await self._save():
-            log.info("another keeper is also scrubbing: using its progress")
-            await self.close()
-            return
+        self.position.value = ScrubRecord(drives=dict(self._passes))
         ended = [self._tasks.pop(name) for name, task in list(self._tasks.items()) if task.done()]
         for drive, node in drives.items():
             if drive not in self._tasks:
@@ -118,38 +115,21 @@ class Scrub:
 
     async def close(self) -> None:
         """Cancel the running scrubs. The next call of `work` resumes from the saved positions."""
-        tasks, self._tasks, self._revision = self._tasks.values(), {}, None
+        tasks, self._tasks, self._has_resumed = self._tasks.values(), {}, False
         await cancel_all(tasks)
 
-    # -- Stored positions --
-
-    async def _load(self, drives: list[DriveId]) -> None:
-        """Load each drive's scrub position, or else the shared position of an earlier release."""
-        stored = (await self._metastore.range(Range(keys.SCRUB_PASSES))).kvs
-        self._saved = self._passes = {}
+    async def _saved_passes(self, drives: list[DriveId]) -> dict[DriveId, DrivePass]:
+        """Return each drive's saved position, or else the shared position of an earlier release."""
+        if self.position.value is not None:
+            return self.position.value.drives
         try:
-            if stored:
-                self._saved = self._passes = decode(ScrubRecord, stored[0].value).drives
-            elif earlier := (await self._metastore.range(Range(keys.SCRUB))).kvs:
+            if earlier := (await self._metastore.range(Range(keys.SCRUB))).kvs:
                 shared = decode(LegacyScrubRecord, earlier[0].value)
                 converted = scrub_plan.pass_from_shared_position(shared, self._pass_seconds)
-                self._passes = dict.fromkeys(drives, converted)
+                return dict.fromkeys(drives, converted)
         except RecordError as error:
             log.warning("the scrub's progress cannot be read, starting a new pass: %s", error)
-        self._revision = stored[0].mod_revision if stored else 0
-
-    async def _save(self) -> bool:
-        """Store changed scrub positions. Return False if another keeper has stored its own."""
-        assert self._revision is not None
-        passes = dict(self._passes)
-        if passes == self._saved:
-            return True
-        unchanged = key_unchanged_condition(keys.SCRUB_PASSES, self._revision)
-        put = Put(keys.SCRUB_PASSES, encode(ScrubRecord(drives=passes)))
-        done = await self._metastore.txn(Txn((unchanged,), (put,)))
-        if done.succeeded:
-            self._saved, self._revision = passes, done.revision
-        return done.succeeded
+        return {}
 
     # -- One drive --
 
@@ -160,6 +140,7 @@ class Scrub:
         while (current := self._passes.get(drive)) is not None:
             due = scrub_plan.due_fraction(current, self._clock.now_ms(), self._pass_seconds)
             if due <= current.done:
+                note_progress()
                 return
             request = ScrubRequest(current.position, due, current.began_ms, DECODE_ONE_BLOB_IN)
             try:
@@ -170,6 +151,7 @@ class Scrub:
                 self._waiting.add(drive)
                 return
             self._waiting.discard(drive)
+            note_progress()
             self._record_step(drive, current, result)
             if result.done >= due:
                 return

@@ -3,6 +3,7 @@
 # Mutations replace attributes of modules and classes, which mypy rejects.
 # mypy: disable-error-code="attr-defined,assignment,misc,method-assign,arg-type"
 
+import asyncio
 import contextvars
 from collections.abc import Sequence
 from typing import Any
@@ -30,9 +31,9 @@ from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.retry import Transactions, TxnOutcome
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
+from ops.keeper.framework.steps import JobSteps
 from ops.keeper.gc.orphan_candidates import OrphanPrefilter
 from ops.keeper.gc.write_windows import WriteWindowTracker
-from ops.keeper.jobs import BackgroundJobs
 from ops.store.rollback_detector import RollbackStamps
 from placement.errors import OutcomeUnknown
 from placement.ids import BucketId
@@ -294,7 +295,7 @@ def first_commits_ignore_claims(world: World) -> None:
 )
 def restored_metadata_needs_no_confirmation(world: World) -> None:
     """Delete blobs that restored metadata does not refer to, without waiting for confirmation."""
-    BackgroundJobs._guard_with_trusted_metadata = lambda self, work: work
+    JobSteps._may_delete = lambda self: asyncio.sleep(0, True)
 
 
 @mutation("nothing is deleted if the metadata is older than metadata seen earlier", "power")

@@ -43,7 +43,6 @@ from placement.cluster_map import MapDrive
 from placement.codec import CHECKSUM_SIZE_BYTES
 from placement.ids import BlobId, DriveId
 from placement.map_changes import close_earlier_epochs
-from placement.membership.leadership import NO_TERM
 from storage_node.fencing import FencingTerms
 from storage_node.formats.segment_record import HEADER_SIZE_BYTES
 from storage_node.index.shard_location import ShardSpan
@@ -201,11 +200,7 @@ def epochs_close_before_new_drives_are_polled(world: World) -> None:
 def keeper_state_outlives_its_term(world: World) -> None:
     """Let a keeper continue with its old state after another keeper has been the leader."""
 
-    async def begin(self: ClusterJobs, name: str) -> bool:
-        term = self._terms[name] = self._leadership.term(name)
-        return term != NO_TERM
-
-    ClusterJobs._prepare_job_for_term = begin
+    ClusterJobs._prepare_term = lambda self, election, term: asyncio.sleep(0, True)
     ClusterJobs._repair_leader_preconditions = lambda self: ()
     LeadershipFence.is_intact = lambda self: asyncio.sleep(0, True)
 

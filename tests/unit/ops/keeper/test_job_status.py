@@ -9,7 +9,8 @@ import msgspec
 from ops.admin.status_details import failure_text
 from ops.keeper import jobs as jobs_module
 from ops.keeper.framework import runner
-from ops.keeper.framework.runner import Job, Keeper
+from ops.keeper.framework.job import Job
+from ops.keeper.framework.runner import Keeper
 from ops.keeper.job_status import JobStatus, JobStatuses, ScrubStatus, read_job_statuses
 from ops.processes import keeper_command
 from placement.membership.records import PROGRESS
@@ -40,28 +41,29 @@ def test_records_of_other_releases_are_read_as_far_as_they_are_understood():
 
 def test_status_shows_a_jobs_failures_and_last_error(monkeypatch):
     monkeypatch.setattr(runner, "FAILURE_PAUSE_SECONDS", 0.0)
-    failures: dict[str, JobStatus] = {}
     errors = [ValueError("second"), ValueError("first")]
     texts: list[str] = []
 
-    async def run():
+    async def run() -> JobStatuses:
         recovered = asyncio.Event()
 
         async def work():
-            texts.append(failure_text(failures.get("scrub", JobStatus()), 0.0))
+            texts.append(failure_text(keeper.statuses().scrub or JobStatus(), 0.0))
             if errors:
                 raise errors.pop()
             recovered.set()
 
-        task = asyncio.create_task(Keeper([Job("scrub", work, 60)], SystemClock(), failures).run())
+        scrub = Job("scrub", work, 60, status=lambda: ScrubStatus(shards=5))
+        keeper = Keeper([scrub], SystemClock())
+        task = asyncio.create_task(keeper.run())
         await recovered.wait()
         task.cancel()
         await asyncio.wait([task])
+        return keeper.statuses()
 
-    asyncio.run(run())
-    jobs = JobStatuses(scrub=ScrubStatus(shards=5))
-    for name in ("scrub", "sightings", "drive watch"):
-        jobs.add_failures(name, failures["scrub"])
+    jobs = asyncio.run(run())
+    for name in ("sightings", "drive watch"):
+        jobs.add_activity(name, JobStatus(1))
     assert [name for name, _ in jobs.items()] == ["scrub", "last-seen", "drive watch"]
     assert jobs.scrub is not None
     assert jobs.scrub.shards == 5
@@ -79,5 +81,5 @@ def test_every_job_has_a_status_for_its_failures():
     names = set(re.findall(r'\b(?:Job|everywhere)\(\s*"([^"]+)"', source))
     statuses = JobStatuses()
     for name in names:
-        statuses.add_failures(name, JobStatus(1))
+        statuses.add_activity(name, JobStatus(1))
     assert len(list(statuses.items())) == len(names) >= 20

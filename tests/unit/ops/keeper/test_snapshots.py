@@ -2,8 +2,6 @@
 
 import asyncio
 from collections.abc import Sequence
-from types import SimpleNamespace
-from typing import Any
 
 import msgspec
 import pytest
@@ -25,6 +23,8 @@ from ops.config.environment import SNAPSHOT_SECONDS
 from ops.errors import OperationFailed
 from ops.keeper import metadata_snapshots as duty
 from ops.keeper.blob_usage import BlobUsage, look_up_blob_usage
+from ops.keeper.framework.job import Job
+from ops.keeper.framework.steps import JobSteps, StoreConditions
 from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import SnapshotWriter
 from ops.keeper.repair.shard_scan import scan_blob_pages
@@ -36,6 +36,7 @@ from placement.ids import BucketId, DriveId
 from placement.membership.records import CLUSTER, cluster_record, node_key
 from placement.membership.records import encode as encode_membership
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
+from placement.runtime.clock import SystemClock
 from storage_node.formats.shard import decode_envelope
 from storage_node.interface import ShardId, ShardOutcome
 from tests.support.doubles.memory_metastore import MemoryMetastore
@@ -611,22 +612,23 @@ async def test_garbage_and_sweep_wait_for_the_operator(monkeypatch: pytest.Monke
     async with running_store(monkeypatch) as store:
         duties = object.__new__(BackgroundJobs)
         duties.guard = DeletionGuard(store.metastore)
-        clients: Any = SimpleNamespace(metastore=store.metastore)
-        duties._clients = clients
         ran: list[bool] = []
 
         async def work() -> bool:
             ran.append(True)
             return True
 
-        gated = duties._guard_with_trusted_metadata(work)
+        conditions = StoreConditions(duties._may_delete, store.metastore.verify)
+        gated = JobSteps(
+            Job("garbage", work, 1.0, deletes=True), SystemClock(), conditions
+        ).run_step
         rebuilt = encode(MetadataRebuiltRecord(running=False, incarnation=2))
         await store.put({keys.METADATA_REBUILT: rebuilt})
-        assert not await gated()
+        await gated()
         assert not ran
         assert duties.guard.is_held is True
         await confirm_rebuild(store.metastore)
-        assert await gated()
+        await gated()
         assert ran
         assert duties.guard.is_held is False
 

@@ -1,5 +1,7 @@
 """Writes slow down and then fail while the garbage backlog is too large."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -80,6 +82,7 @@ class BacklogHarness:
         """Advance the clock, run the keeper and deliver what it published to the processes."""
         self.rig.clock.seconds += seconds
         await self.keeper.work()
+        await self.keeper.counts.work(AsyncMock(return_value=True))
         for metadata in (self.metadata, *processes):
             await metadata.quotas.mirror.load()
 

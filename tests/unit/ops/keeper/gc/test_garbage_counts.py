@@ -1,6 +1,7 @@
 """Published garbage counts across changes of leadership."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -8,8 +9,8 @@ from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.limit_records import GarbageCountRecord
 from gateway.metadata.records import decode, encode
+from ops.keeper.framework.share import Share
 from ops.keeper.gc.garbage_counts import (
-    COUNT_INTERVAL_SECONDS,
     PUBLISH_THRESHOLD_DIVISOR,
     GarbageCounts,
 )
@@ -33,7 +34,7 @@ class CountsHarness:
         self._queued = 0
 
     def keeper(self, metastore: Metastore | None = None) -> GarbageCounts:
-        return GarbageCounts(metastore or self.rig.memory, self.rig.clock)
+        return GarbageCounts(metastore or self.rig.memory, Share())
 
     async def queue(self, count: int) -> None:
         for _ in range(count):
@@ -42,8 +43,8 @@ class CountsHarness:
             await self.rig.memory.txn(Txn((), (Put(key, b""),)))
 
     async def publish(self, keeper: GarbageCounts, collected: int = 0) -> None:
-        self.rig.clock.seconds += COUNT_INTERVAL_SECONDS
-        await keeper.update(collected)
+        keeper._share.read_other_counters = AsyncMock(return_value=[{"collected": collected}])
+        await keeper.work(AsyncMock(return_value=True))
 
     async def published_record(self) -> GarbageCountRecord | None:
         (found,) = await self.rig.memory.get_many([keys.GARBAGE_COUNT])

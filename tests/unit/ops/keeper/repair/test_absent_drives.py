@@ -11,7 +11,6 @@ import pytest
 from gateway.metadata import keys
 from ops.admin.drives.out import map_with_drives_out
 from ops.errors import OperationFailed
-from ops.keeper.framework.runner import Job
 from ops.keeper.gc.revision_compaction import RevisionCompaction
 from ops.keeper.job_status import ShardMovesStatus
 from ops.keeper.repair.absent_drives import DriveStateTimer, OfflineDriveMonitor
@@ -450,14 +449,5 @@ async def test_history_is_compacted_after_an_older_etcd_was_restored() -> None:
 
 def test_keeper_compacts_without_being_leader() -> None:
     """A full etcd grants no lease for leadership, and only compaction frees space."""
-    led: list[str] = []
-
-    def leading(job: Job) -> Job:
-        led.append(job.name)
-        return job
-
-    keeper = MagicMock(_require_leadership=leading)
-    keeper.duties.jobs.return_value = [Job("moves", MagicMock(), every_seconds=1.0)]
-    names = {job.name for job in ClusterJobs.keeper(cast("ClusterJobs", keeper))._jobs}
-    assert "history" in names - set(led)
-    assert led == ["moves"]
+    jobs = ClusterJobs.jobs(cast("ClusterJobs", MagicMock()))
+    assert [job.on_every_keeper for job in jobs if job.name == "history"] == [True]

@@ -12,7 +12,8 @@ from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, encode
 from ops.admin.status_details import scrub_text
 from ops.config.environment import SCRUB_PASS_SECONDS
-from ops.keeper.framework.runner import Job, Keeper
+from ops.keeper.framework.job import Job
+from ops.keeper.framework.runner import Keeper
 from ops.keeper.job_status import ScrubStatus
 from ops.keeper.scrub.scrub import Scrub, scrub_pass_seconds
 from ops.keeper.scrub.scrub_plan import PASS_SECONDS, LegacyScrubRecord
@@ -96,7 +97,11 @@ class Store:
     def start_keeper(self) -> Scrub:
         nodes = {"local": self.node}
         self.scrub = Scrub(self.metastore, nodes, lambda: self._placement, self.clock, self.clock)
-        keeper = Keeper([Job("scrub", self.scrub.work, self.scrub.every_seconds)], self.clock)
+        scrub = self.scrub
+        job = Job(
+            "scrub", scrub.work, scrub.every_seconds, position=scrub.position, drop=scrub.close
+        )
+        keeper = Keeper([job], self.clock)
         self._keepers.append((self.scrub, asyncio.create_task(keeper.run())))
         return self.scrub
 

@@ -1,16 +1,12 @@
-"""Background jobs survive unexpected errors and stop when another keeper becomes leader."""
+"""Background jobs survive unexpected errors."""
 
 import asyncio
-from typing import cast
-from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from ops.keeper.framework.runner import Job, Keeper
+from ops.keeper.framework.job import Job
+from ops.keeper.framework.runner import Keeper
 from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS, TargetWorkers
-from ops.processes import keeper_command
-from ops.processes.keeper_command import ClusterJobs
-from placement.membership.leadership import NO_TERM
 from placement.runtime.clock import pause_until_tick
 from tests.support.doubles.metadata_doubles import TestClock
 from tests.support.waiting import eventually_async
@@ -83,28 +79,6 @@ async def test_detached_worker_is_cancelled_with_the_others() -> None:
     await eventually_async(lambda: running == 2)
     await workers.close()
     assert running == 0
-
-
-async def test_former_leader_sends_nothing_more(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A former leader could deliver an old version after a newer one, which would make it
-    current.
-    """
-    monkeypatch.setattr(keeper_command, "CHECK_INTERVAL_SECONDS", 0.0)
-    work, drop = AsyncMock(return_value=True), AsyncMock()
-    leadership = MagicMock(try_acquire=AsyncMock(side_effect=[True, False]))
-    keeper = MagicMock(
-        _leadership=leadership, _terms={"replication": 7}, _prepare_job_for_term=AsyncMock()
-    )
-    keeper._run_while_leader = lambda _, work: work()
-    job = ClusterJobs._require_leadership(
-        cast("ClusterJobs", keeper), Job("replication", work, 1.0, drop=drop)
-    )
-    leadership.term.return_value = 7
-    assert await job.work()
-    assert (work.await_count, drop.await_count) == (1, 0)
-    leadership.term.return_value = NO_TERM
-    assert not await job.work()
-    assert (work.await_count, drop.await_count) == (1, 1)
 
 
 @pytest.mark.parametrize(("seconds", "end"), [(0.0, 0.0), (0.5, 100.5), (1.0, 101.0), (60, 120.0)])

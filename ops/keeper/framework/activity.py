@@ -1,0 +1,126 @@
+"""Tracks a job's successes and failures on this keeper, and decides whether it has stalled.
+
+All durations are monotonic, so a jump of the wall clock changes nothing. A job has stalled if, for
+`STALL_SECONDS`, one of these was true:
+
+- It had a step running, was behind or had no leader, and made no progress.
+- Every step failed, even if each one advanced before it failed.
+- It failed again soon after each successful step, and its `progress` value stayed the same.
+"""
+
+import msgspec
+
+from ops.keeper.framework.job import Job, StepResult
+from ops.keeper.job_status import JobStatus, Stall
+from placement.runtime.clock import Clock
+
+STALL_SECONDS = 600.0
+RELAPSE_GAP_SECONDS_MAX = 120.0
+"""Failures that are further apart, with a successful step in between, are unrelated."""
+ERROR_LENGTH_MAX = 300
+
+
+class _Failures(msgspec.Struct):
+    """The monotonic times of the first and the last failure in a series."""
+
+    first: float
+    last: float
+
+    @property
+    def is_lasting(self) -> bool:
+        return self.last - self.first >= STALL_SECONDS
+
+
+class JobActivity:
+    """What one job has done on this keeper. The runner reports each step to it."""
+
+    def __init__(self, job: Job, clock: Clock) -> None:
+        self._job = job
+        self._clock = clock
+        self._status = JobStatus()
+        self._progress: object = None
+        self._waiting_since: float | None = None
+        """Since when progress is expected and has not come, or None while none is expected."""
+        self._failures: _Failures | None = None
+        """The failures since the last successful step."""
+        self._relapses: _Failures | None = None
+        """The failures that each followed a successful step."""
+        self._progress_at_relapse: object = None
+        self._lacks_leader = False
+        self.runs_here = False
+
+    def begin_step(self) -> None:
+        if self._waiting_since is None:
+            self._waiting_since = self._clock.monotonic()
+
+    def begin_work(self) -> None:
+        """Record that this keeper leads the job, or a share of it."""
+        self.runs_here, self._lacks_leader = True, False
+
+    def note_progress(self) -> None:
+        if self._waiting_since is not None:
+            self._waiting_since = self._clock.monotonic()
+
+    def sample_progress(self) -> None:
+        """Note progress if the job's `progress` value has changed since the last call."""
+        if self.runs_here and (progress := self._job.progress()) != self._progress:
+            self._progress = progress
+            self.note_progress()
+
+    def end_step(self, result: StepResult) -> None:
+        job, self._failures = self._job, None
+        self._lacks_leader = result is StepResult.NO_LEADER
+        if result in (StepResult.MORE_DUE, StepResult.CAUGHT_UP):
+            self._status.recovered = bool(self._status.failures)
+            self._status.last_success_seconds = self._clock.now_ms() / 1000
+            if not (job.is_behind() or (job.has_workers and result is StepResult.MORE_DUE)):
+                self._waiting_since = None
+            return
+        self.runs_here, self._relapses = result is StepResult.PAUSED, None
+        if not self._lacks_leader:
+            self._waiting_since = None
+
+    def fail_step(self, error: BaseException) -> None:
+        now, status = self._clock.monotonic(), self._status
+        status.failures += 1
+        status.last_error = f"{type(error).__name__}: {error}"[:ERROR_LENGTH_MAX]
+        status.last_error_seconds, status.recovered = self._clock.now_ms() / 1000, False
+        if self._failures is not None:
+            self._failures.last = now
+            return
+        self._failures = _Failures(now, now)
+        self.sample_progress()
+        if (relapses := self._recent_relapses()) and self._progress == self._progress_at_relapse:
+            relapses.last = now
+        else:
+            self._relapses, self._progress_at_relapse = _Failures(now, now), self._progress
+
+    def status(self) -> JobStatus:
+        self.sample_progress()
+        if (found := self._find_stall()) is None:
+            return msgspec.structs.replace(self._status)
+        stall, since = found
+        seconds = max(round(self._clock.monotonic() - since), 1)
+        return msgspec.structs.replace(self._status, stall=stall.value, stalled_seconds=seconds)
+
+    def _recent_relapses(self) -> _Failures | None:
+        relapses = self._relapses
+        if relapses is None or self._clock.monotonic() - relapses.last > RELAPSE_GAP_SECONDS_MAX:
+            return None
+        return relapses
+
+    def _find_stall(self) -> tuple[Stall, float] | None:
+        """Return the kind of the job's stall and the time when it began, if it has stalled."""
+        since, failures = self._waiting_since, self._failures
+        if (relapses := self._recent_relapses()) and relapses.is_lasting:
+            return Stall.FAILING, relapses.first
+        if since is None:
+            return None
+        # A retry that has been advancing for a long time may yet succeed.
+        if failures and failures.is_lasting and since - failures.last < STALL_SECONDS:
+            return Stall.FAILING, failures.first
+        if self._clock.monotonic() - since < STALL_SECONDS * self._job.patience:
+            return None
+        if failures and failures.last >= since:
+            return Stall.FAILING, since
+        return Stall.NO_LEADER if self._lacks_leader else Stall.STUCK, since
