@@ -226,6 +226,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: LDAP users cannot be rechecked, so removed users may keep their access"
           runbook_url: ops/runbooks/OstrakaLdapSyncFails.md
+      - alert: OstrakaJobStalled
+        expr: max by (job) (ostraka_health_problems{problem="job_stalled"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a background job makes no progress"
+          runbook_url: ops/runbooks/OstrakaJobStalled.md
       - alert: OstrakaHardwareSlow
         expr: max by (job) (ostraka_drive_slow) > 0
         for: 5m

@@ -807,3 +807,16 @@ tests:
               summary: 's: LDAP users cannot be rechecked, so removed users may keep their access'
               runbook_url: ops/runbooks/OstrakaLdapSyncFails.md
       - {eval_time: 20m, alertname: OstrakaLdapSyncFails}
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="job_stalled",severity="warning"}', values: '0x5 2x10 0x10'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: OstrakaJobStalled}
+      - eval_time: 13m
+        alertname: OstrakaJobStalled
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'warning'}
+            exp_annotations:
+              summary: 's: a background job makes no progress'
+              runbook_url: ops/runbooks/OstrakaJobStalled.md
+      - {eval_time: 20m, alertname: OstrakaJobStalled}

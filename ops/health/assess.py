@@ -17,6 +17,7 @@ from ops.health.drive_rules import drive_problems
 from ops.health.drives import drives_of
 from ops.health.history_rules import history_problems
 from ops.health.inputs import HealthInputs, ObservedEtcdState
+from ops.health.job_rules import job_problems
 from ops.health.problems import KINDS, Code, Effect
 from ops.health.result import Health, Problem, Severity, State, Tolerance
 from ops.health.stopping.evidence import gather_stop_evidence
@@ -91,6 +92,7 @@ def assess_health(inputs: HealthInputs) -> Health:
     if isinstance(inputs.metadata, ObservedEtcdState):
         is_otherwise_ok = not any(KINDS[problem.code].effect for problem in problems)
         problems += machine_problems(gather_stop_evidence(inputs), is_otherwise_ok=is_otherwise_ok)
+    problems += list(job_problems(keeper.stalled_jobs, problems))
     proven = tolerance_if_restarted_drives_are_lost(inputs, cluster, drives, tolerance.drives)
     proven_tolerance = msgspec.structs.replace(tolerance, drives=proven)
     health = _build_health(

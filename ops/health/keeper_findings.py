@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from ops.keeper.job_status import (
     BucketHistoryStatus,
+    JobStatus,
     JobStatuses,
     LdapSyncStatus,
     RepairStatus,
@@ -50,6 +51,7 @@ class KeeperFindings:
     reclaimed_early_blobs: int = 0
     bucket_history: BucketHistoryStatus = field(default_factory=BucketHistoryStatus)
     ldap: LdapSyncStatus = field(default_factory=LdapSyncStatus)
+    stalled_jobs: Mapping[str, JobStatus] = field(default_factory=dict)
 
 
 def keeper_findings_of(jobs: JobStatuses) -> KeeperFindings:
@@ -85,4 +87,5 @@ def keeper_findings_of(jobs: JobStatuses) -> KeeperFindings:
         reclaimed_early_blobs=sweep.reclaimed_early_blobs,
         bucket_history=jobs.bucket_history or BucketHistoryStatus(),
         ldap=jobs.ldap or LdapSyncStatus(),
+        stalled_jobs={name: job for name, job in jobs.items() if job.stall},
     )

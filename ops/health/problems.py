@@ -93,6 +93,7 @@ class Code(StrEnum):
     LDAP_USERS_UNVERIFIED = auto()
     LDAP_REMOVALS_HELD = auto()
     NO_KEEPER = auto()
+    JOB_STALLED = auto()
     REDUNDANCY_REDUCED = auto()
     MIXED_VERSIONS = auto()
     DRIVES_RECOVERING = auto()
@@ -244,6 +245,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.LDAP_USERS_UNVERIFIED: _LDAP_FAULT,
     Code.LDAP_REMOVALS_HELD: _LDAP_FAULT,
     Code.NO_KEEPER: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaRepairStalls"),
+    Code.JOB_STALLED: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaJobStalled"),
     Code.REDUNDANCY_REDUCED: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaToleranceReduced"),
     Code.MIXED_VERSIONS: ProblemKind(_WARNING, _NONE, "versions", "upgrade.md"),
     Code.DRIVES_RECOVERING: ProblemKind(_INFO, _DEGRADED, "drives", "failures.md"),

@@ -1,9 +1,11 @@
 """Formats a health result as sentences, using the texts in ops/text/languages."""
 
+from collections.abc import Iterator
 from typing import Final
 
 from ops.health.problems import Code
 from ops.health.result import AffectedDrive, DriveClassHealth, Health, Problem, Severity, State
+from ops.keeper.job_status import Stall
 from ops.text.language import has_translation, translate
 from ops.text.units import duration_text, join_truncated_names, size_text
 
@@ -31,11 +33,20 @@ def problem_message(problem: Problem) -> str:
         return f"{message} {translate('health.scan_progress', **values)}"
     if problem.code == Code.ETCD_MEMBER_DOWN and not problem.values.get("margin"):
         return f"{message} {translate('health.no_quorum_margin')}"
+    if problem.code == Code.JOB_STALLED:
+        return " ".join([message, *_stall_sentences(values)])
     if problem.values.get("may_fail_over"):
         return f"{message} {translate('health.may_fail_over')}"
     if problem.values.get("rebuild_page"):
         return f"{translate('health.rebuild_instead', **values)} {message}"
     return message
+
+
+def _stall_sentences(values: dict[str, object]) -> Iterator[str]:
+    if values.get("keeper") and values.get("stall") != Stall.NO_LEADER:
+        yield translate("health.job_keeper", **values)
+    if has_translation(key := f"health.job_{values.get('stall')}"):
+        yield translate(key, **values)
 
 
 def is_fully_healthy(health: Health) -> bool:

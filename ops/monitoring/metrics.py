@@ -184,6 +184,7 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
     yield from _event_metrics(jobs.notifications.destinations if jobs.notifications else {})
     yield from _replication_metrics(jobs.replication.replicated if jobs.replication else ())
     yield from _job_rate_metrics(jobs)
+    yield from _job_activity_metrics(jobs)
     yield from recovery_metric_families(jobs.repair or RepairStatus(), counts.recovery_speed)
     yield from _redundancy_metrics(jobs.repair.stored if jobs.repair else None)
     yield from _cluster_map_metrics(counts)
@@ -362,6 +363,25 @@ def _job_rate_metrics(jobs: JobStatuses) -> Iterator[Metric]:
         "Time until the job finishes at its current rate; 0 when nothing is left, absent if "
         "unknown.",
         "eta_seconds",
+    )
+
+
+def _job_activity_metrics(jobs: JobStatuses) -> Iterator[Metric]:
+    rows = MetricRows(["duty"], sorted(jobs.items(), key=lambda item: item[0]))
+    yield rows.gauge(
+        "ostraka_background_last_success_timestamp_seconds",
+        "When a step of the job last succeeded, in Unix time. Absent until one has.",
+        "last_success_seconds",
+    )
+    yield rows.gauge(
+        "ostraka_background_stalled_seconds",
+        "Time without progress of a job that counts as stalled, and otherwise 0.",
+        "stalled_seconds",
+    )
+    yield rows.counter(
+        "ostraka_background_failures",
+        "Failed steps of a job, since its keeper started.",
+        "failures",
     )
 
 

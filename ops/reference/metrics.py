@@ -169,7 +169,7 @@ def _sample_counts() -> StoreCounts:
             ),
         ),
         jobs=JobStatuses(
-            snapshot=SnapshotStatus(),
+            snapshot=SnapshotStatus(last_success_seconds=1.0),
             bucket_history=BucketHistoryStatus(largest={"b": RetainedAmount()}),
             repair=RepairStatus(
                 unit="objects",
