@@ -74,6 +74,8 @@ T = TypeVar("T")
 LIST_LIMIT_MAX = 1000
 DELETE_BATCH_SIZE = 16
 """The number of deletes per step. A step blocks the event loop for about 0.7 ms."""
+IDLE_DELETE_BATCH_SIZE = 128
+"""The number of deletes per step while there are no clients to delay, which saves flushes."""
 OFFLOAD_THREADS = 32
 DRIVE_THREADS = 12
 """The number of pool threads per drive. It is more than a hung drive can occupy."""
@@ -309,8 +311,9 @@ class Node:
     async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[ShardOutcome, ...]:
         """Delete shards by appending tombstones. Raises NodeBusy."""
         outcomes: list[ShardOutcome] = []
-        for start in range(0, len(shards), DELETE_BATCH_SIZE):
-            outcomes += await self._delete(shards[start : start + DELETE_BATCH_SIZE])
+        while (start := len(outcomes)) < len(shards):
+            size = DELETE_BATCH_SIZE if self.budget.is_serving_clients() else IDLE_DELETE_BATCH_SIZE
+            outcomes += await self._delete(shards[start : start + size])
         return tuple(outcomes)
 
     async def _delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> list[ShardOutcome]:

@@ -82,6 +82,9 @@ class NodeBudget:
     def record_client_access(self, drive: DriveId) -> None:
         self._budget_for_drive(drive).client_seen_at = self._client_seen_at = _now()
 
+    def is_serving_clients(self) -> bool:
+        return _now() - self._client_seen_at < IN_USE_SECONDS
+
     def step_bytes(self, drive: DriveId) -> int:
         """Return the current size limit for one background read or write on a drive."""
         return (

@@ -86,6 +86,7 @@ async def test_writes_interleave_with_a_bulk_delete(tmp_path: Path) -> None:
     drives = [report.drive for report in node.reports()]
     blobs = [(await put(node, drives))[0] for _ in range(6 * DELETE_BATCH_SIZE)]
     shards = [(drive, ShardId(blob, n)) for blob in blobs for n, drive in enumerate(drives)]
+    node.budget.record_client_request()
     deleting = asyncio.create_task(node.delete(shards))
     await asyncio.sleep(0)
     await put(node, drives)
