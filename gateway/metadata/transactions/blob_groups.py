@@ -24,7 +24,9 @@ Each of these rules prevents a specific race:
   absent, and a copy requires it to be unchanged (`build_replay_guard_compares`).
 """
 
-from collections.abc import Sequence
+from bisect import bisect_left
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -57,6 +59,7 @@ from placement.metastore.interface import (
     prefix_empty_condition,
     prefix_end,
 )
+from placement.metastore.pages import get_all
 from placement.metastore.transactions import matches
 
 
@@ -163,40 +166,106 @@ async def claim(metastore: Metastore, group: bytes, owner_key: bytes, *, now_ms:
     shards may be deleted as soon as readers' deadlines allow. The garbage entry must stay until the
     longest retry of a commit has passed.
     """
-    owners = [owner_key]
-    if owner_key.startswith(keys.UPLOADS):
-        owners.append(keys.object_key_of_upload(owner_key))
-    references = keys.group_references_prefix(group)
-    garbage_key = keys.garbage(group)
+    owners, references = _owner_keys(owner_key), keys.group_references_prefix(group)
     *found, used, queued, base = await metastore.read(
         [
             *(Range(key) for key in owners),
             Range(references, prefix_end(references), limit=1, keys_only=True),
-            Range(garbage_key),
+            Range(keys.garbage(group)),
             Range(keys.append_base_key(group)),
         ]
     )
-    present = {kv.key: kv for result in found for kv in result.kvs}
-    if used.kvs or any(_owner_uses_group(kv, group) for kv in present.values()):
+    state = _GroupState(
+        group,
+        owner_key,
+        {kv.key: kv for result in found for kv in result.kvs},
+        is_referenced=bool(used.kvs),
+        queued=next(iter(queued.kvs), None),
+        base=next(iter(base.kvs), None),
+    )
+    return await _build_claim(metastore, state, now_ms)
+
+
+async def claim_queued(
+    metastore: Metastore, entries: Sequence[tuple[KeyValue, GarbageRecord]], *, now_ms: int
+) -> list[Txn | None]:
+    """Build the `claim` of each garbage entry's group, with few reads if the entries are neighbors.
+
+    A claim fails if its entry has changed since the caller read it. The reads need not share a
+    snapshot: a claim compares what they found, and a record that stops using a group queues it again.
+    """
+    groups = [record.group for _, record in entries]
+    owner_keys = sorted({key for _, record in entries for key in _owner_keys(record.owner_key)})
+    owners = {kv.key: kv for kv in await get_all(metastore, owner_keys) if kv is not None}
+    references = await _first_keys_under(metastore, list(map(keys.group_references_prefix, groups)))
+    bases = await _first_keys_under(metastore, list(map(keys.append_base_key, groups)))
+    states = (
+        _GroupState(record.group, record.owner_key, owners, reference is not None, queued, base)
+        for (queued, record), reference, base in zip(entries, references, bases, strict=True)
+    )
+    return [await _build_claim(metastore, state, now_ms) for state in states]
+
+
+async def _first_keys_under(metastore: Metastore, prefixes: list[bytes]) -> list[KeyValue | None]:
+    """Return the first key under each prefix. One read suffices if few keys lie between them."""
+    if not prefixes:
+        return []
+    span = Range(min(prefixes), prefix_end(max(prefixes)), limit=len(prefixes))
+    if not (page := await metastore.range(span)).more:
+        found = [kv.key for kv in page.kvs]
+        positions = [bisect_left(found, prefix) for prefix in prefixes]
+        return [
+            page.kvs[at] if at < len(found) and found[at].startswith(prefix) else None
+            for at, prefix in zip(positions, prefixes, strict=True)
+        ]
+    firsts: list[KeyValue | None] = []
+    for start in range(0, len(prefixes), OPERATIONS_MAX):
+        some = prefixes[start : start + OPERATIONS_MAX]
+        pages = await metastore.read([Range(one, prefix_end(one), limit=1) for one in some])
+        firsts += [next(iter(one.kvs), None) for one in pages]
+    return firsts
+
+
+class _GroupState(NamedTuple):
+    """What was read about a group. `owners` may include the records of other groups' owners."""
+
+    group: bytes
+    owner_key: bytes
+    owners: Mapping[bytes, KeyValue]
+    is_referenced: bool
+    queued: KeyValue | None
+    base: KeyValue | None
+
+
+def _owner_keys(owner_key: bytes) -> tuple[bytes, ...]:
+    if owner_key.startswith(keys.UPLOADS):
+        return owner_key, keys.object_key_of_upload(owner_key)
+    return (owner_key,)
+
+
+async def _build_claim(metastore: Metastore, state: _GroupState, now_ms: int) -> Txn | None:
+    group, owner_key, owners, is_referenced, queued, base = state
+    if is_referenced:
         return None
-    if queued.kvs:
-        entry = decode(GarbageRecord, queued.kvs[0].value)
-        queued_revision = queued.kvs[0].mod_revision
+    compares = []
+    for key in _owner_keys(owner_key):
+        if (owner := owners.get(key)) is not None and _owner_uses_group(owner, group):
+            return None
+        compares.append(key_unchanged_since_read_condition(key, owner))
+    if queued is not None:
+        entry = decode(GarbageRecord, queued.value)
     else:
         entry = GarbageRecord(commit_id=b"", queued_ms=now_ms, group=group, owner_key=owner_key)
-        queued_revision = 0
-    compares = (
-        *(key_unchanged_since_read_condition(key, present.get(key)) for key in owners),
-        prefix_empty_condition(references),
-        key_unchanged_condition(garbage_key, queued_revision),
+    garbage_key = keys.garbage(group)
+    compares += (
+        prefix_empty_condition(keys.group_references_prefix(group)),
+        key_unchanged_since_read_condition(garbage_key, queued),
     )
-    claimed = msgspec.structs.replace(entry, claimed=True)
-    release = (
-        await _release_append_base(metastore, base.kvs[0], now_ms) if base.kvs else Txn((), ())
-    )
-    return Txn(
-        (*compares, *release.compares), (Put(garbage_key, encode(claimed)), *release.success)
-    )
+    claimed = Put(garbage_key, encode(msgspec.structs.replace(entry, claimed=True)))
+    if base is None:
+        return Txn(tuple(compares), (claimed,))
+    release = await _release_append_base(metastore, base, now_ms)
+    return Txn((*compares, *release.compares), (claimed, *release.success))
 
 
 async def _release_append_base(metastore: Metastore, base: KeyValue, now_ms: int) -> Txn:

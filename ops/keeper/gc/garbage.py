@@ -15,6 +15,8 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from itertools import compress
 from typing import NamedTuple
 
 import msgspec
@@ -22,11 +24,11 @@ import msgspec
 from gateway.metadata import keys
 from gateway.metadata.multipart.uploads import delete_part_records, remaining_parts
 from gateway.metadata.records import BlobRef, GarbageRecord, RecordError, decode
-from gateway.metadata.transactions.blob_groups import claim, confirm_garbage_claims
+from gateway.metadata.transactions.blob_groups import claim_queued, confirm_garbage_claims
 from gateway.objects.errors import ObjectsError
 from gateway.objects.manifest import decode_parts
 from gateway.objects.store import ObjectStore
-from ops.keeper.batches import BATCH_TXNS, chunks, commit_all, run_concurrently
+from ops.keeper.batches import BATCH_TXNS, chunks, commit_all, commit_batch, run_concurrently
 from ops.keeper.framework.share import Share
 from ops.keeper.gc.garbage_counts import GarbageCounts
 from ops.keeper.gc.garbage_shards import (
@@ -37,7 +39,7 @@ from ops.keeper.gc.garbage_shards import (
 )
 from ops.keeper.gc.write_windows import WriteWindowTracker
 from ops.keeper.tolerant_reads import try_decode
-from placement.errors import MetastoreFull
+from placement.errors import MetastoreFull, MetastoreUnavailable
 from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
@@ -56,6 +58,11 @@ GRACE_SECONDS = 30.0
 RETENTION_SECONDS = 90.0
 """How long a queue entry is kept at least, to reject late commits from older gateways."""
 PAGE_ENTRIES = 500
+PASS_ENTRIES_PER_SECOND = 200
+UNPACED_ENTRIES_MAX = 600
+"""A longer queue is read at `PASS_ENTRIES_PER_SECOND`, but at least twice per grace period. Entries
+stay for minutes, and reading them again and again would cost more than collecting them.
+"""
 STEP_ENTRIES_PER_DRIVE = 64
 """A step collects this many queue entries per drive, so that the requests to nodes stay full and
 the rate grows with the cluster.
@@ -119,6 +126,7 @@ class GarbageCollector:
         self._span = self.share.key_span(keys.GARBAGE)
         self._position = self._span[0]
         self._read_bytes_in_pass = 0
+        self._next_pass_at = 0.0
         self.counts = GarbageCounts(metastore, self.share)
         self.read_bytes = 0
         """The size of deleted objects that are kept because a client is still reading them."""
@@ -158,6 +166,10 @@ class GarbageCollector:
         If a step fails, its entries wait for the next pass, so they cannot block the others.
         """
         self._follow_share()
+        if self._position == self._span[0]:
+            if self._clock.monotonic() < self._next_pass_at:
+                return False
+            self._next_pass_at = self._clock.monotonic() + _pass_seconds(len(self._seen))
         await self._windows.read()
         due, expired, has_more = await self._read_queue()
         due = await self._exclude_groups_being_read(due)
@@ -265,32 +277,56 @@ class GarbageCollector:
 
     async def _claim_for_deletion(self, batch: Sequence[QueueEntry], claimed: list[Claim]) -> None:
         """Block further use of these garbage entries' blobs, and add the successes to `claimed`."""
-        plans = await asyncio.gather(
-            *(self._plan_claim(kv, entry) for kv, entry in batch), return_exceptions=True
-        )
-        ready = [
-            (kv, entry, *plan)
-            for (kv, entry), plan in zip(batch, plans, strict=True)
-            if isinstance(plan, tuple)
-        ]
-        txns = [txn for *_, txn in ready if txn is not None]
-        revisions = iter(await self._commit_claims(txns))
+        unclaimed: list[tuple[KeyValue, GarbageRecord]] = []
         won: dict[bytes, Claim] = {}
-        for kv, entry, record, txn in ready:
-            # A claim fails after a concurrent change, and is retried in the next pass.
-            if revision := entry.revision if txn is None else next(revisions):
-                entry.revision = revision
+        states = {kv.key: entry for kv, entry in batch}
+        for kv, entry in batch:
+            try:
+                record = decode(GarbageRecord, kv.value)
+            except RecordError as error:
+                await self._give_up_damaged_entry(kv, entry, error)
+                continue
+            if record.group and not record.claimed:
+                unclaimed.append((kv, record))
+            else:
                 won[kv.key] = entry, record
+        plans = await self._plan_claims(unclaimed)
+        revisions = iter(await self._commit_claims([one for one in plans if isinstance(one, Txn)]))
+        for (kv, record), plan in zip(unclaimed, plans, strict=True):
+            entry = states[kv.key]
+            if plan is None:
+                # Another record uses the group. The last record to be deleted queues it again.
+                self._mark_collected(entry)
+            # A claim fails after a concurrent change, and is retried in the next pass.
+            elif isinstance(plan, Txn) and (revision := next(revisions)):
+                entry.revision, won[kv.key] = revision, (entry, record)
         await confirm_garbage_claims(self._metastore, list(won))
         claimed += won.values()
         for plan in plans:
             if isinstance(plan, BaseException):
                 raise plan
 
+    async def _plan_claims(
+        self, entries: Sequence[tuple[KeyValue, GarbageRecord]]
+    ) -> Sequence[Txn | BaseException | None]:
+        """Return each entry's claim, None if its group is in use, or the error of its reads."""
+        plan = partial(claim_queued, self._metastore, now_ms=self._clock.now_ms())
+        try:
+            return await plan(entries)
+        except MetastoreUnavailable:
+            # One unreadable record must not hold up the entries beside it.
+            singly = await asyncio.gather(*(plan([one]) for one in entries), return_exceptions=True)
+            return [one if isinstance(one, BaseException) else one[0] for one in singly]
+
     async def _commit_claims(self, txns: Sequence[Txn]) -> list[int]:
         """Commit the transactions even on a full metadata disk, which the drives may share."""
+        # Claims write only their own entries, except those that also queue an append's base.
+        commit = commit_batch
+        if any(len(txn.success) > 1 for txn in txns):
+            commit = commit_all
+            self._next_pass_at = 0.0  # each pass frees one more append of the object
         try:
-            return await commit_all(self._metastore, txns)
+            return await commit(self._metastore, txns) if txns else []
         except MetastoreFull:
             # A full disk accepts only transactions that delete. These keys never exist.
             deleting = [
@@ -299,36 +335,17 @@ class GarbageCollector:
             ]
             return await commit_all(self._metastore, deleting)
 
-    async def _plan_claim(
-        self, kv: KeyValue, entry: GarbageEntryState
-    ) -> tuple[GarbageRecord, Txn | None] | None:
-        """Decode a garbage entry, and build any transaction needed to block reuse of its blobs.
-
-        Return None if the entry's blobs must not be deleted.
-        """
-        try:
-            record = decode(GarbageRecord, kv.value)
-        except RecordError as error:
-            log.warning(
-                "garbage queue entry %s is damaged, so its blobs are left to the sweep: %s",
-                kv.key.hex(),
-                error,
-            )
-            # An aborted upload still has part records, which would keep its blobs in use.
-            await delete_part_records(self._metastore, kv.key[len(keys.GARBAGE) :])
-            self._mark_collected(entry)
-            return None
-        if not record.group or record.claimed:
-            return record, None
-        now_ms = self._clock.now_ms()
-        txn = await claim(self._metastore, record.group, record.owner_key, now_ms=now_ms)
-        if txn is None:
-            # Another record uses the group. The last record to be deleted queues it again.
-            self._mark_collected(entry)
-            return None
-        # If the group was queued again since the page was read, its grace period starts again.
-        unchanged = key_unchanged_condition(kv.key, kv.mod_revision)
-        return record, Txn((*txn.compares, unchanged), txn.success)
+    async def _give_up_damaged_entry(
+        self, kv: KeyValue, entry: GarbageEntryState, error: RecordError
+    ) -> None:
+        log.warning(
+            "garbage queue entry %s is damaged, so its blobs are left to the sweep: %s",
+            kv.key.hex(),
+            error,
+        )
+        # An aborted upload still has part records, which would keep its blobs in use.
+        await delete_part_records(self._metastore, kv.key[len(keys.GARBAGE) :])
+        self._mark_collected(entry)
 
     def _mark_collected(self, entry: GarbageEntryState) -> None:
         entry.done = True
@@ -401,15 +418,23 @@ class GarbageCollector:
             return []
 
     async def _delete_queue_entries(self, batch: Sequence[QueueEntry]) -> None:
-        txns = [
-            Txn((key_unchanged_condition(kv.key, kv.mod_revision),), (DeleteRange(kv.key),))
-            for kv, _ in batch
-        ]
-        for (kv, _), revision in zip(batch, await commit_all(self._metastore, txns), strict=True):
-            if revision:
-                del self._seen[kv.key]
-                self._done -= 1
-                self._dropped += 1
+        """Delete the entries that are unchanged. Nearly always, that is all of them."""
+        unchanged = tuple(key_unchanged_condition(kv.key, kv.mod_revision) for kv, _ in batch)
+        deletes = tuple(DeleteRange(kv.key) for kv, _ in batch)
+        if not (await self._metastore.txn(Txn(unchanged, deletes))).succeeded:
+            txns = [Txn((one,), (delete,)) for one, delete in zip(unchanged, deletes, strict=True)]
+            batch = list(compress(batch, await commit_batch(self._metastore, txns)))
+        for kv, _ in batch:
+            del self._seen[kv.key]
+        self._done -= len(batch)
+        self._dropped += len(batch)
+
+
+def _pass_seconds(entries: int) -> float:
+    """Return the shortest time between the starts of two passes over a queue of this length."""
+    if entries <= UNPACED_ENTRIES_MAX:
+        return 0.0
+    return min(entries / PASS_ENTRIES_PER_SECOND, GRACE_SECONDS / 2)
 
 
 def _is_upload(record: GarbageRecord) -> bool:

@@ -8,6 +8,8 @@ import contextvars
 from collections.abc import Sequence
 from typing import Any
 
+import msgspec
+
 import gateway.domain.storage.garbage_backlog
 import gateway.metadata.identities.accounts
 import gateway.metadata.multipart.upload_commits
@@ -26,7 +28,7 @@ from gateway.metadata.buckets.buckets import Buckets
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import NoSuchBucket
 from gateway.metadata.objects.commits import Commits
-from gateway.metadata.records import GarbageRecord, ObjectRecord, decode, encode
+from gateway.metadata.records import ObjectRecord, decode, encode
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.retry import Transactions, TxnOutcome
 from gateway.objects.store import ObjectStore
@@ -37,7 +39,7 @@ from ops.keeper.gc.write_windows import WriteWindowTracker
 from ops.store.rollback_detector import RollbackStamps
 from placement.errors import OutcomeUnknown
 from placement.ids import BucketId
-from placement.metastore.interface import KeyValue, Put, Range, RangeResult, Txn
+from placement.metastore.interface import KeyValue, Put, Range, Txn
 from storage_node.formats.metadata_mark import MetadataMark
 from storage_node.formats.shard import ShardEnvelope
 from tests.sim.mutations.registry import ALWAYS, NeverRaised, always, mutation
@@ -159,29 +161,15 @@ def copies_ignore_their_source(world: World) -> None:
     )
 
 
-def _replace_claim(claim: Any) -> None:
-    for module in (
-        ops.keeper.gc.garbage,
-        ops.keeper.gc.orphan_search,
-        ops.keeper.blob_usage,
-        gateway.metadata.transactions.blob_groups,
-    ):
-        module.claim = claim
-
-
 @mutation("a group is claimed before it is deleted", "copies")
 def garbage_is_not_claimed(world: World) -> None:
     """Delete a queued group without checking whether a copy uses it."""
 
-    async def claim_unconditionally(
-        metastore: Any, group: bytes, owner_key: bytes, *, now_ms: int
-    ) -> Txn:
-        entry = GarbageRecord(
-            commit_id=b"", queued_ms=now_ms, group=group, owner_key=owner_key, claimed=True
-        )
-        return Txn((), (Put(keys.garbage(group), encode(entry)),))
+    async def claim_unconditionally(metastore: Any, entries: Any, *, now_ms: int) -> list[Txn]:
+        claimed = {kv.key: msgspec.structs.replace(entry, claimed=True) for kv, entry in entries}
+        return [Txn((), (Put(key, encode(entry)),)) for key, entry in claimed.items()]
 
-    ops.keeper.gc.garbage.claim = claim_unconditionally
+    ops.keeper.gc.garbage.claim_queued = claim_unconditionally
 
 
 @mutation("the sweep claims a group before it deletes it", "late commits")
@@ -239,45 +227,28 @@ def snapshots_are_swept(world: World) -> None:
 @mutation("a claim checks that the group has no references", "copies")
 def claims_ignore_references(world: World) -> None:
     """Treat a group as unused as soon as its original owner record is removed."""
-    claim = gateway.metadata.transactions.blob_groups.claim
+    build = gateway.metadata.transactions.blob_groups._build_claim
 
-    class Unreferenced:
-        def __init__(self, metastore: Any) -> None:
-            self._metastore = metastore
-
-        async def read(self, requests: Sequence[Range]) -> Any:
-            found = await self._metastore.read(requests)
-            return [
-                RangeResult(result.revision, (), more=False, count=0)
-                if request.key.startswith(keys.BLOB_GROUP_REFERENCES)
-                else result
-                for request, result in zip(requests, found, strict=True)
-            ]
-
-    async def claim_without_references(
-        metastore: Any, group: bytes, owner_key: bytes, *, now_ms: int
-    ) -> Txn | None:
-        txn = await claim(Unreferenced(metastore), group, owner_key, now_ms=now_ms)
+    async def claim_without_references(metastore: Any, state: Any, now_ms: int) -> Txn | None:
+        txn = await build(metastore, state._replace(is_referenced=False), now_ms)
         if txn is None:
             return None
         compares = [c for c in txn.compares if not c.key.startswith(keys.BLOB_GROUP_REFERENCES)]
         return Txn(tuple(compares), txn.success)
 
-    _replace_claim(claim_without_references)
+    gateway.metadata.transactions.blob_groups._build_claim = claim_without_references
 
 
 @mutation("a claim requires that the records it read are unchanged", "late commits")
 def claims_compare_nothing(world: World) -> None:
     """Let a claim succeed although the group came into use after the claim read its records."""
-    claim = gateway.metadata.transactions.blob_groups.claim
+    build = gateway.metadata.transactions.blob_groups._build_claim
 
-    async def claim_without_compares(
-        metastore: Any, group: bytes, owner_key: bytes, *, now_ms: int
-    ) -> Txn | None:
-        txn = await claim(metastore, group, owner_key, now_ms=now_ms)
+    async def claim_without_compares(metastore: Any, state: Any, now_ms: int) -> Txn | None:
+        txn = await build(metastore, state, now_ms)
         return None if txn is None else Txn((), txn.success)
 
-    _replace_claim(claim_without_compares)
+    gateway.metadata.transactions.blob_groups._build_claim = claim_without_compares
 
 
 @mutation("a group's first commit requires that the group is unclaimed", "late commits")

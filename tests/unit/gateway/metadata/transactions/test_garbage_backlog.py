@@ -214,22 +214,23 @@ async def test_failed_claim_does_not_block_collection_of_other_entries() -> None
 
     await harness.overwrites(SLOWED)
     await harness.keep(0.0)
-    read, calls = harness.rig.memory.read, 0
+    read = harness.rig.memory.range
+    group = (await read(Range(keys.GARBAGE, prefix_end(keys.GARBAGE)))).kvs[6].key[2:]
+    unreadable = keys.append_base_key(group)
 
-    async def failing(requests: list[Range]) -> object:
-        nonlocal calls
-        calls += 1
-        if calls == 7:
-            raise MetastoreUnavailable("temporarily unavailable")
-        return await read(requests)
+    async def failing(request: Range) -> object:
+        if request.key <= unreadable < (request.range_end or b""):
+            raise MetastoreUnavailable("a row is damaged")
+        return await read(request)
 
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(garbage, "delete_blobs", delete_blobs)
-        patched.setattr(harness.rig.memory, "read", failing)
+        patched.setattr(harness.rig.memory, "range", failing)
         harness.rig.clock.seconds += GRACE_SECONDS
         with pytest.raises(MetastoreUnavailable):
             await harness.keeper.work()
         assert len({ref.blob for ref in deleted}) == SLOWED - 1
+        unreadable = b""
         await harness.keeper.work()
         assert len({ref.blob for ref in deleted}) == len(deleted) == SLOWED
     assert harness.keeper.deleted == SLOWED

@@ -1,8 +1,10 @@
 """Garbage collection asks few drives, works in batches, and leaves no shard behind."""
 
 import random
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,6 +17,7 @@ from placement.errors import PeerUnavailable
 from placement.hashing import Placement
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import Put, Range, RangeResult, Txn, prefix_end
+from placement.metastore.pages import has_keys
 from storage_node.interface import ShardHolder, ShardId, ShardOutcome
 from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.metadata_doubles import Rig
@@ -97,6 +100,94 @@ async def test_correctly_placed_blobs_are_collected_in_batches_without_a_search(
     queue = await cluster.memory.range(Range(keys.GARBAGE, prefix_end(keys.GARBAGE)))
     assert (queue.count, cluster.job.pending, cluster.job.deleted) == (0, 0, 300)
     assert len(cluster.faulty.transactions) < 10
+
+
+@pytest.mark.parametrize("count", [700, 2800])
+async def test_cost_per_entry_is_a_few_shared_calls_at_any_size(
+    count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """This covers an entry's whole life, with a step every three seconds."""
+    cluster = Cluster()
+    await cluster.add_garbage(count)
+    reads: Counter[str] = Counter()
+
+    def count_calls(name: str) -> None:
+        read = getattr(cluster.faulty, name)
+
+        async def counted(request):
+            result = await read(request)
+            reads["calls"] += 1
+            reads["rows"] += len(result.kvs) if isinstance(result, RangeResult) else 0
+            return result
+
+        monkeypatch.setattr(cluster.faulty, name, counted)
+
+    for name in ("get_many", "range", "read"):
+        count_calls(name)
+    await cluster.run_for(*[3.0] * 70)
+    assert not await has_keys(cluster.memory, keys.GARBAGE)
+    assert (cluster.blobs(), cluster.job.deleted) == (set(), count)
+    assert len(cluster.faulty.transactions) <= 2 * count / 100 + 5
+    assert sum(len(node.calls) for node in cluster.nodes.values()) <= count / 7 + 20
+    assert reads["calls"] <= count / 20 + 130
+    assert reads["rows"] <= 200 * 210 + 2 * count
+
+
+async def test_keepers_collect_only_their_shares_and_one_counts_for_all() -> None:
+    cluster = Cluster()
+    refs = await cluster.add_garbage(60)
+    first = cluster.job
+    second = GarbageCollector(cluster.memory, None, cluster.nodes, cluster.clock, cluster.topology)  # type: ignore[arg-type]
+    first.share.ranges, second.share.ranges = range(16), range(16, 64)
+    first.share.read_other_counters = AsyncMock(side_effect=lambda: [second.share.counters()])
+
+    async def count_pending() -> int:
+        await first.counts.work(AsyncMock(return_value=True))
+        return first.totals().pending
+
+    assert await count_pending() == 60, "although nothing has been collected or even read"
+    await cluster.run_for(0, GRACE_SECONDS)
+    assert cluster.blobs() == {ref.blob for ref in refs if ref.blob[0] >= 64}
+    assert await count_pending() == len(cluster.blobs()) < 60
+    cluster.job = second
+    await cluster.run_for(0, GRACE_SECONDS)
+    assert (cluster.blobs(), await count_pending(), first.totals().deleted) == (set(), 0, 60)
+    first.share.ranges, second.share.ranges = range(32), range(32, 64)
+    for cluster.job in (first, second) * 4:
+        await cluster.run_for(RETENTION_SECONDS)
+    assert not await has_keys(cluster.memory, keys.GARBAGE)
+    assert [one.share.counters()["collected"] for one in (first, second)] == [0, 0]
+
+
+@pytest.mark.parametrize("other_copies", [0, 50])
+async def test_groups_that_copies_use_are_kept_among_their_neighbors(other_copies: int) -> None:
+    """With many references between the entries' groups, each group's are read separately."""
+    cluster = Cluster()
+    refs = sorted(await cluster.add_garbage(20), key=lambda ref: ref.blob)
+    used = {refs[0].blob, refs[7].blob, refs[-1].blob}
+    groups = [*used, *(refs[3].blob[:8] + bytes([255] * 7 + [n]) for n in range(other_copies))]
+    references = tuple(Put(keys.group_reference_key(group, b"o/copy"), b"") for group in groups)
+    await cluster.memory.txn(Txn((), references))
+    await cluster.run_for(0, GRACE_SECONDS)
+    assert (cluster.blobs(), cluster.job.pending) == (used, 0)
+
+
+async def test_entry_that_is_queued_again_is_not_dropped_with_the_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = Cluster()
+    again, *_ = await cluster.add_garbage(10)
+    await cluster.run_for(0, GRACE_SECONDS, RETENTION_SECONDS / 2)
+    drop = cluster.job._delete_queue_entries
+
+    async def queue_first(batch) -> None:
+        await queue_garbage(cluster.memory, [again])
+        await drop(batch)
+
+    monkeypatch.setattr(cluster.job, "_delete_queue_entries", queue_first)
+    await cluster.run_for(RETENTION_SECONDS)
+    queue = await cluster.memory.range(Range(keys.GARBAGE, prefix_end(keys.GARBAGE)))
+    assert [kv.key for kv in queue.kvs] == [keys.garbage(again.blob)]
 
 
 async def test_only_blobs_with_missing_shards_or_on_spares_are_searched_everywhere() -> None:
