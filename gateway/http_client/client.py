@@ -29,10 +29,12 @@ _REQUEST_TARGET: Final = re.compile(r"[!-~]+")
 _EXPECT_CONTINUE_TIMEOUT_SECONDS: Final = 1.0
 """How long to wait for 100 Continue before sending the body. Some servers never send it."""
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
-_IDLE_CONNECTIONS_MAX: Final = 64
+_IDLE_CONNECTIONS_MAX: Final = 128
 _IDLE_TIMEOUT_SECONDS: Final = 30.0
 """Idle connections expire after this time, because a firewall may have dropped them silently."""
 
+OVERLOAD_STATUSES: Final = frozenset({429, 503})
+"""The statuses with which a server asks for fewer requests."""
 REQUEST_ERRORS: Final = (OSError, ValueError, httptools.HttpParserError)
 """The exceptions of a failed request: network errors, invalid URLs and malformed responses."""
 _CONNECTION_CLOSED_ERRORS: Final = (ConnectionError, ssl.SSLError)

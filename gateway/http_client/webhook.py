@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from typing import Final, NamedTuple
 
-from gateway.http_client.client import REQUEST_ERRORS, HttpClient, Request
+from gateway.http_client.client import OVERLOAD_STATUSES, REQUEST_ERRORS, HttpClient, Request
 
 TIMEOUT_SECONDS: Final = 10.0
 """Time limit for connecting, sending and receiving the response headers."""
@@ -15,6 +15,10 @@ _RESPONSE_SIZE_BYTES_MAX: Final = 64 << 10
 
 class DeliveryFailed(Exception):
     """The webhook was unreachable or returned an error. It may still have received the message."""
+
+
+class ReceiverOverloaded(DeliveryFailed):
+    """The webhook asked for fewer requests."""
 
 
 class Webhook(NamedTuple):
@@ -45,7 +49,8 @@ class WebhookClient:
         except REQUEST_ERRORS as error:
             raise DeliveryFailed(f"{type(error).__name__}: {error}") from error
         if not 200 <= status < 300:
-            raise DeliveryFailed(f"the webhook responded with status {status}")
+            kind = ReceiverOverloaded if status in OVERLOAD_STATUSES else DeliveryFailed
+            raise kind(f"the webhook responded with status {status}")
 
     def close(self) -> None:
         """Close the idle connections."""

@@ -1,6 +1,7 @@
 """Runs one task per delivery target with back-off, so that a slow target delays no other."""
 
 import asyncio
+import math
 from collections.abc import Coroutine
 from typing import Any, Final
 
@@ -15,8 +16,7 @@ BACKOFF_RANGE_SECONDS: Final = (1.0, 60.0)
 """The initial and the maximum back-off after a failed delivery to a target."""
 ROUND_WAIT_SECONDS: Final = 1.0
 """How long `wait` blocks on running deliveries before the job can start others."""
-DETACHED_ROUNDS_MAX: Final = 64
-"""The most slow delivery batches that may keep running while their targets start later ones."""
+_POLLS_OF_FAILING_TARGETS_PER_SECOND: Final = 10
 
 
 class _BackoffState(msgspec.Struct):
@@ -31,7 +31,6 @@ class TargetWorkers:
         self._clock = clock
         self._pauses: dict[str, _BackoffState] = {}
         self._tasks: dict[str, asyncio.Task[bool]] = {}
-        self._detached: list[tuple[str, asyncio.Task[bool]]] = []
 
     def can_start_round(self, name: str) -> bool:
         """Return whether the target has no delivery in progress and is not backing off."""
@@ -42,16 +41,6 @@ class TargetWorkers:
     def begin(self, name: str, work: Coroutine[Any, Any, bool]) -> None:
         """Start delivering a batch to the target. `work` returns whether more is ready now."""
         self._tasks[name] = asyncio.create_task(work)
-
-    def detach(self, name: str) -> bool:
-        """Let the target's slow round continue in the background, so that another round can start.
-
-        Return False if it has no round, or too many rounds are already detached.
-        """
-        if name not in self._tasks or len(self._detached) >= DETACHED_ROUNDS_MAX:
-            return False
-        self._detached.append((name, self._tasks.pop(name)))
-        return True
 
     async def wait(self) -> bool:
         """Wait briefly for a round to end. Return whether a round is running or more work is ready.
@@ -72,31 +61,35 @@ class TargetWorkers:
 
     async def close(self) -> None:
         """Cancel all deliveries and wait for them to end. The job's next leader repeats them."""
-        tasks = (*self._tasks.values(), *(each for _, each in self._detached))
+        tasks = tuple(self._tasks.values())
         self._tasks.clear()
-        self._detached.clear()
         await cancel_all(tasks)
 
-    def reset_backoff(self, name: str) -> None:
-        self._pauses.pop(name, None)
-
-    def back_off(self, name: str, *, progressed: bool) -> bool:
+    def back_off(self, name: str, *, progressed: bool, seconds_max: float = math.inf) -> bool:
         """Back off after a failed round, and return whether this is the first consecutive failure.
 
-        If the round `progressed`, the delay restarts at its minimum.
+        If the round `progressed`, the delay restarts at its minimum. `seconds_max` shortens the
+        delay, unless so many targets are failing that polling them would be costly.
         """
         first, longest = BACKOFF_RANGE_SECONDS
         before = self._pauses.get(name)
         seconds = first if before is None or progressed else min(2 * before.seconds, longest)
-        self._pauses[name] = _BackoffState(seconds, self._clock.monotonic() + seconds)
+        affordable = (len(self._pauses) + 1) / _POLLS_OF_FAILING_TARGETS_PER_SECOND
+        pause = min(seconds, max(seconds_max, affordable))
+        self._pauses[name] = _BackoffState(seconds, self._clock.monotonic() + pause)
         return before is None
+
+    def plan_next_round(self, name: str, *, progressed: bool, seconds_max: float | None) -> None:
+        """Back off for at most `seconds_max`, or end the back-off if that is None."""
+        if seconds_max is None:
+            self._pauses.pop(name, None)
+        else:
+            self.back_off(name, progressed=progressed, seconds_max=seconds_max)
 
     def _collect_finished_rounds(self) -> bool:
         ended = [(name, each) for name, each in self._tasks.items() if each.done()]
         for name, _ in ended:
             del self._tasks[name]
-        ended += [(name, each) for name, each in self._detached if each.done()]
-        self._detached = [(name, each) for name, each in self._detached if not each.done()]
         failures: list[BaseException] = []
         for name, each in ended:
             failure = (

@@ -1,47 +1,45 @@
 """Delivers queued event notifications, oldest first and at least once.
 
-Each destination has its own task, so a slow one delays no other. An event is deleted once its
-destination has accepted it. Failed events are retried, with a back-off that grows while nothing is
-delivered.
+Each destination has its own task and window, so a slow one delays no other. An event is deleted once
+its destination has accepted it. Events of one object are sent in order, and for a broker only until
+one fails.
 
-A round ends when a whole batch fails. Objects with rejected events then go behind all others, and
-are retried at most once a minute while others wait, so that they cannot block the queue. Events of
-one object are sent in order, and for a broker only until one fails. Rejected events that are older
-than a day are dropped and counted, as are the oldest events of a full queue.
+An object with a rejected event is retried with a back-off of its own, so that it cannot block the
+queue. Rejected events that are older than a day are dropped and counted, as are the oldest events of
+a full queue.
 """
 
 import asyncio
 import logging
-import math
 from collections.abc import Awaitable, Callable, Iterable
 from copy import deepcopy
+from functools import partial
 from typing import Final, NamedTuple
 
 from gateway.domain.broker_addresses import broker_system_for_url
-from gateway.http_client.webhook import DeliveryFailed
+from gateway.http_client.webhook import TIMEOUT_SECONDS, DeliveryFailed, ReceiverOverloaded
 from gateway.metadata import keys
 from gateway.metadata.errors import SecretDecryptionFailed
 from gateway.metadata.objects.event_queue import EventRecord
 from gateway.metadata.records import RecordError, decode
 from gateway.metadata.settings.destinations import DestinationRecord
 from gateway.metadata.store import Metadata
-from ops.keeper.batches import chunks
 from ops.keeper.buckets.usage_checkpoint import read_incarnation
 from ops.keeper.job_status import DeliveryCounts, NotificationsStatus
 from ops.keeper.notifications.brokers.interface import EventTarget
 from ops.keeper.notifications.event_messages import encode_event_message
-from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS, TargetWorkers
+from ops.keeper.target_workers import TargetWorkers
+from ops.keeper.windows.feeding import QueueFeeder, QueuePage
+from ops.keeper.windows.rule import WindowLimits
+from ops.keeper.windows.sending import OVERLOADS_PER_KEY_MAX, Attempt
 from placement.metastore.interface import DeleteRange, KeyValue, Range, prefix_end
 from placement.metastore.pages import iter_pages_with_prefix, list_key_groups_with_prefix
 from placement.metastore.writes import delete_first_keys, write_all
 from placement.runtime.clock import Clock
 
-EVENTS_PER_ROUND: Final = 100
-"""The number of a destination's events that are read in one request."""
-WEBHOOK_CONCURRENCY: Final = 4
-"""The number of concurrent messages to one webhook."""
-BROKER_CONCURRENCY: Final = 32
-"""The number of concurrent messages to one broker. They share a connection."""
+WEBHOOK_LIMITS: Final = WindowLimits(TIMEOUT_SECONDS)
+BROKER_LIMITS: Final = WindowLimits(TIMEOUT_SECONDS, initial_size=32)
+"""Messages to a broker share a connection, so more of them are sent at once from the start."""
 AGE_SECONDS_MAX: Final = 24 * 3600
 QUEUED_EVENTS_MAX: Final = 100_000
 """The most events queued for one destination, which take about 50 MB in AWS's format."""
@@ -67,8 +65,36 @@ class _QueuedEvent(NamedTuple):
         return f"{self.event.bucket}/{self.event.key}"
 
 
+class _DestinationChanged(Exception):
+    """The destination was replaced or deleted during a round."""
+
+
+class _Outbox:
+    """The events on their way to one destination."""
+
+    def __init__(
+        self, destination: DestinationRecord, authorization: str, send: "_SendQueued", clock: Clock
+    ) -> None:
+        self.destination = destination
+        self.name = destination.name
+        self.target = EventTarget(destination.url, authorization)
+        self.is_broker = bool(broker_system_for_url(destination.url))
+        self.feeder: QueueFeeder[str, _QueuedEvent] = QueueFeeder(
+            partial(send, self),
+            clock,
+            BROKER_LIMITS if self.is_broker else WEBHOOK_LIMITS,
+            failed_keys_max=QUEUED_EVENTS_MAX,
+        )
+        self.accepted: list[bytes] = []
+        """The keys of accepted events, which are deleted together before the next read."""
+        self.expired: list[bytes] = []
+
+
+_SendQueued = Callable[[_Outbox, _QueuedEvent, Attempt], Awaitable[None]]
+
+
 class EventDelivery:
-    """The background job that delivers queued events, one batch at a time per destination."""
+    """The background job that delivers queued events, through one window per destination."""
 
     def __init__(self, metadata: Metadata, clock: Clock, send: SendEvent) -> None:
         self._metadata = metadata
@@ -76,8 +102,7 @@ class EventDelivery:
         self._clock = clock
         self._send = send
         self._rounds = TargetWorkers(clock)
-        self._rejected: dict[str, dict[str, float]] = {}
-        """The time of the last attempt for objects with a rejected event, by destination."""
+        self._outboxes: dict[str, _Outbox] = {}
         self._incarnation = 0
         self.deliveries: dict[str, DeliveryCounts] = {}
 
@@ -96,6 +121,14 @@ class EventDelivery:
 
     async def work(self) -> bool:
         """Start delivering to idle destinations that have events. Return whether work remains."""
+        try:
+            await self._begin_rounds()
+            return await self._rounds.wait()
+        except asyncio.CancelledError:
+            await self.close()
+            raise
+
+    async def _begin_rounds(self) -> None:
         waiting = await self._destinations_with_events()
         for name in self.deliveries.keys() - waiting:
             self.deliveries[name].waiting = 0
@@ -107,11 +140,16 @@ class EventDelivery:
             self._incarnation = incarnation or self._incarnation
             for name in idle:
                 self._rounds.begin(name, self._run_delivery_round(name))
-        return await self._rounds.wait()
 
     async def close(self) -> None:
         """Cancel the running deliveries. The job's next leader sends their events again."""
         await self._rounds.close()
+        for name in tuple(self._outboxes):
+            await self._close_outbox(name)
+
+    async def _close_outbox(self, name: str) -> None:
+        if (outbox := self._outboxes.pop(name, None)) is not None:
+            await outbox.feeder.close()
 
     async def _destinations_with_events(self) -> list[str]:
         queues = await list_key_groups_with_prefix(
@@ -121,146 +159,113 @@ class EventDelivery:
 
     async def _run_delivery_round(self, name: str) -> bool:
         delivery = self.deliveries.setdefault(name, DeliveryCounts())
-        events = keys.event_queue_prefix(name)
         try:
-            destination = await self._metadata.destinations.read(name)
+            outbox = await self._open_outbox(name)
         # the events are delivered once an operator replaces the destination
-        except RecordError as error:
+        except (RecordError, SecretDecryptionFailed) as error:
+            await self._close_outbox(name)
             await self._trim_full_queue(name, delivery)
-            return self._record_failure(name, delivery, str(error), progressed=False)
-        if destination is None:  # deleted, although bucket rules may still name it
+            delivery.failed += 1
+            if self._rounds.back_off(name, progressed=False):
+                _log_failure(name, str(error))
+            return False
+        if outbox is None:  # deleted, although bucket rules may still name it
+            events = keys.event_queue_prefix(name)
             removed = await delete_first_keys(self._metastore, events, _DROP_BATCH_EVENTS)
             delivery.dropped += removed
-            self._rejected.pop(name, None)
             return removed == _DROP_BATCH_EVENTS
-        queued, done, is_more = await self._read_event_page(name)
-        accepted, rejected, failure = await self._deliver(destination, queued)
-        # Drop old events only after an attempt: with a clock that is ahead, every event looks too
-        # old.
-        expired = [key for key in rejected if key < self._expiry_cutoff_key(name)]
-        done += accepted + expired
-        await write_all(self._metastore, [DeleteRange(key) for key in done])
+        try:
+            result = await outbox.feeder.run_round(partial(self._read_event_page, outbox))
+        except _DestinationChanged:
+            return True
+        await self._delete_finished_events(outbox)
+        await self._trim_full_queue(name, delivery)
+        delivery.failed += result.failure is not None
+        if result.failure is not None and result.is_first_failure:
+            _log_failure(name, result.failure)
+        self._rounds.plan_next_round(
+            name, progressed=result.progressed, seconds_max=result.pause_seconds_max
+        )
+        return result.is_more
+
+    async def _open_outbox(self, name: str) -> _Outbox | None:
+        """Return the destination's outbox, which is a new one if the destination was replaced."""
+        destinations = self._metadata.destinations
+        destination = await destinations.read(name)
+        if destination is None:
+            await self._close_outbox(name)
+            return None
+        outbox = self._outboxes.get(name)
+        if outbox is not None and outbox.destination != destination:
+            await outbox.feeder.close()
+            await self._delete_finished_events(outbox)
+            outbox = None
+        if outbox is None:
+            authorization = destinations.decrypt_credentials(destination)
+            outbox = _Outbox(destination, authorization, self._send_event, self._clock)
+            self._outboxes[name] = outbox
+        return outbox
+
+    async def _delete_finished_events(self, outbox: _Outbox) -> None:
+        accepted, expired = tuple(outbox.accepted), tuple(outbox.expired)
+        await write_all(self._metastore, [DeleteRange(key) for key in (*accepted, *expired)])
+        del outbox.accepted[: len(accepted)], outbox.expired[: len(expired)]
+        delivery = self.deliveries[outbox.name]
         delivery.delivered += len(accepted)
-        await self._trim_full_queue(name, delivery, len(expired))
-        if failure is None:
-            if not self._rejected[name]:
-                self._rounds.reset_backoff(name)
-            return is_more
-        return self._record_failure(name, delivery, failure, progressed=bool(accepted))
+        _count_dropped(outbox.name, delivery, len(expired))
 
-    def _record_failure(
-        self, name: str, delivery: DeliveryCounts, why: str, *, progressed: bool
-    ) -> bool:
-        """Count a failed delivery round and back off. Return False, as nothing more is due."""
-        delivery.failed += 1
-        if self._rounds.back_off(name, progressed=progressed):
-            log.warning(
-                "events cannot be delivered to destination %s and stay queued: %s", name, why
-            )
-        return False
-
-    async def _read_event_page(self, name: str) -> tuple[list[_QueuedEvent], list[bytes], bool]:
-        """Return the next events, the keys of undecodable events, and whether more are queued.
-
-        Reading continues past pages that hold only objects with rejected events. Those objects are
-        sorted last.
-        """
-        rejected = self._rejected.setdefault(name, {})
+    async def _read_event_page(
+        self, outbox: _Outbox, is_new: Callable[[str], bool]
+    ) -> QueuePage[str, _QueuedEvent]:
+        """Delete the events that are finished or damaged, and return the next ones by object."""
+        await self._delete_finished_events(outbox)
+        if await self._metadata.destinations.read(outbox.name) != outbox.destination:
+            raise _DestinationChanged
         found: list[_QueuedEvent] = []
         damaged: list[bytes] = []
+        page_keys, new = outbox.feeder.page_entries, 0
         async for page in iter_pages_with_prefix(
-            self._metastore, keys.event_queue_prefix(name), page_keys=EVENTS_PER_ROUND
+            self._metastore, keys.event_queue_prefix(outbox.name), page_keys=page_keys
         ):
             events, unreadable = _decode_events(page.kvs)
             found += events
             damaged += unreadable
-            if any(each.object_name not in rejected for each in events):
+            new += sum(is_new(each.object_name) for each in events)
+            if 2 * new >= page_keys:
                 break
-        if not page.more:  # the whole queue was read, so other objects have no events left
-            for removed in rejected.keys() - {each.object_name for each in found}:
-                del rejected[removed]
+        await write_all(self._metastore, [DeleteRange(key) for key in damaged])
         # Order an object's events by revision, because the gateways' clocks may differ.
-        found.sort(
-            key=lambda each: (
-                rejected.get(each.object_name, -math.inf),
-                each.stored.create_revision,
-            )
-        )
-        if found and found[0].object_name not in rejected:
-            # While other events wait, retry rejected ones rarely: their timeouts would take most of
-            # the time.
-            due = self._clock.monotonic() - BACKOFF_RANGE_SECONDS[1]
-            found = [each for each in found if rejected.get(each.object_name, -math.inf) <= due]
-        return found, damaged, page.more
+        found.sort(key=lambda each: each.stored.create_revision)
+        return QueuePage(_group_events_by_object(found), page.more)
 
-    async def _deliver(
-        self, destination: DestinationRecord, events: list[_QueuedEvent]
-    ) -> tuple[list[bytes], list[bytes], str | None]:
-        """Send events. Return the accepted keys, the rejected keys, and the last error."""
+    async def _send_event(self, outbox: _Outbox, queued: _QueuedEvent, attempt: Attempt) -> None:
+        key = queued.stored.key
+        order = (self._incarnation << _SEQUENCER_REVISION_BITS) + queued.stored.create_revision
+        message = encode_event_message(queued.event, order)
         try:
-            authorization = self._metadata.destinations.decrypt_credentials(destination)
-        except SecretDecryptionFailed as error:
-            return [], [], str(error)
-        target = EventTarget(destination.url, authorization)
-        to_broker = bool(broker_system_for_url(destination.url))
-        size = BROKER_CONCURRENCY if to_broker else WEBHOOK_CONCURRENCY
-        rejected = self._rejected[destination.name]
-        accepted: list[bytes] = []
-        not_accepted: list[bytes] = []
-        failure: str | None = None
-        held: set[str] = set()
-        for some in chunks(events, size):
-            group = [each for each in some if each.object_name not in held]
-            by_object = _group_events_by_object(group)
-            outcomes = await asyncio.gather(
-                *(self._send_in_order(target, each, stops=to_broker) for each in by_object.values())
-            )
-            for name, (sent, unsent, error_message) in zip(by_object, outcomes, strict=True):
-                accepted += [each.stored.key for each in sent]
-                not_accepted += [each.stored.key for each in unsent]
-                if error_message is None:
-                    rejected.pop(name, None)
-                else:
-                    failure, rejected[name] = error_message, self._clock.monotonic()
-            if group and not any(sent for sent, _, _ in outcomes):
-                break
-            if to_broker:
-                reached = set(accepted)
-                held |= {each.object_name for each in group if each.stored.key not in reached}
-        return accepted, not_accepted, failure
-
-    async def _send_in_order(
-        self, target: EventTarget, events: list[_QueuedEvent], *, stops: bool
-    ) -> tuple[list[_QueuedEvent], list[_QueuedEvent], str | None]:
-        """Send one object's events in order. Return the accepted and the rejected events, and the
-        last error.
-
-        With `stops`, stop at the first failure.
-        """
-        accepted: list[_QueuedEvent] = []
-        rejected: list[_QueuedEvent] = []
-        failure: str | None = None
-        for each in events:
-            order = (self._incarnation << _SEQUENCER_REVISION_BITS) + each.stored.create_revision
-            message = encode_event_message(each.event, order)
-            try:
-                await self._send(target, each.object_name, message)
-            except DeliveryFailed as error:
-                failure = str(error)
-                rejected.append(each)
-                if stops:
-                    break
-            else:
-                accepted.append(each)
-        return accepted, rejected, failure
+            with attempt.timed():
+                await self._send(outbox.target, queued.object_name, message)
+        except DeliveryFailed as error:
+            is_overloaded = isinstance(error, ReceiverOverloaded)
+            # The window itself may have caused an overload, which must not reorder the events.
+            is_recent = attempt.earlier_failures < OVERLOADS_PER_KEY_MAX
+            holds_key = outbox.is_broker or (is_overloaded and is_recent)
+            attempt.fail(str(error), is_overloaded=is_overloaded, holds_key=holds_key)
+            # Drop old events only after an attempt: with a clock that is ahead, every event looks
+            # too old.
+            if key < self._expiry_cutoff_key(outbox.name):
+                outbox.expired.append(key)
+        else:
+            outbox.accepted.append(key)
 
     def _expiry_cutoff_key(self, name: str) -> bytes:
         """Return the queue key before which events are older than `AGE_SECONDS_MAX`."""
         oldest_ms = self._clock.cutoff_us(AGE_SECONDS_MAX) // 1000
         return keys.event_queue_prefix(name) + oldest_ms.to_bytes(8, "big")
 
-    async def _trim_full_queue(self, name: str, delivery: DeliveryCounts, dropped: int = 0) -> None:
-        """Drop the oldest events of a full queue. `dropped` counts those dropped for age."""
+    async def _trim_full_queue(self, name: str, delivery: DeliveryCounts) -> None:
+        """Count the queue, and drop its oldest events if it is full."""
+        dropped = 0
         events = keys.event_queue_prefix(name)
         waiting = await self._metastore.range(Range(events, prefix_end(events), count_only=True))
         delivery.waiting = waiting.count
@@ -274,9 +279,17 @@ class EventDelivery:
                 break
             delivery.waiting -= removed
             dropped += removed
-        if dropped:
-            log.error("%d undelivered events for destination %s were dropped", dropped, name)
-        delivery.dropped += dropped
+        _count_dropped(name, delivery, dropped)
+
+
+def _count_dropped(name: str, delivery: DeliveryCounts, dropped: int) -> None:
+    if dropped:
+        log.error("%d undelivered events for destination %s were dropped", dropped, name)
+    delivery.dropped += dropped
+
+
+def _log_failure(name: str, reason: str) -> None:
+    log.warning("events cannot be delivered to destination %s and stay queued: %s", name, reason)
 
 
 def _decode_events(queued: Iterable[KeyValue]) -> tuple[list[_QueuedEvent], list[bytes]]:

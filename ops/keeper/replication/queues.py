@@ -4,13 +4,13 @@ Tasks from releases with one destination per bucket are in no queue. They are mo
 first, in order.
 """
 
-from collections.abc import Collection, Iterable
-from typing import Final, NamedTuple
+from collections.abc import Callable, Collection, Iterable
+from typing import Final, NamedTuple, TypeVar
 
 from gateway.domain.replication import destination_id
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import BackfillRecord, ReplicationTask
-from gateway.metadata.records import BucketRecord, decode, encode
+from gateway.metadata.records import BucketRecord, RecordError, decode, encode
 from ops.keeper.tolerant_reads import iter_readable, try_decode
 from placement.ids import BucketId
 from placement.metastore.interface import (
@@ -38,6 +38,8 @@ _FIRST_TASK_READ_LIMIT: Final = 32
 _DISCARD_DESTINATION: Final = destination_id("")
 """A placeholder destination for old tasks that must be discarded."""
 
+_Entry = TypeVar("_Entry", ReplicationTask, BackfillRecord)
+
 
 class QueuedTask(NamedTuple):
     """A replication task with its metadata key and revision."""
@@ -46,8 +48,20 @@ class QueuedTask(NamedTuple):
     task: ReplicationTask
 
 
+class QueueDamaged(Exception):
+    """A task or the backfill cursor of a queue cannot be decoded."""
+
+
 def decode_tasks(kvs: Iterable[KeyValue]) -> list[QueuedTask]:
-    return [QueuedTask(kv, decode(ReplicationTask, kv.value)) for kv in kvs]
+    """Decode queue entries. Raises QueueDamaged."""
+    return [QueuedTask(kv, _decode_entry(ReplicationTask, kv)) for kv in kvs]
+
+
+def _decode_entry(kind: type[_Entry], kv: KeyValue) -> _Entry:
+    try:
+        return decode(kind, kv.value)
+    except RecordError as error:
+        raise QueueDamaged(str(error)) from error
 
 
 async def pending_queues(metastore: Metastore) -> list[bytes]:
@@ -73,7 +87,7 @@ async def pending_queues(metastore: Metastore) -> list[bytes]:
 
 
 async def read_cursor_and_bucket(metastore: Metastore, queue: bytes) -> tuple[KeyValue | None, str]:
-    """Return a queue's backfill cursor (or None) and its bucket's name. Raises RecordError.
+    """Return a queue's backfill cursor (or None) and its bucket's name. Raises QueueDamaged.
 
     The name is "" if the queue is empty.
     """
@@ -84,8 +98,44 @@ async def read_cursor_and_bucket(metastore: Metastore, queue: bytes) -> tuple[Ke
         )
     )
     if cursors.kvs:
-        return cursors.kvs[0], decode(BackfillRecord, cursors.kvs[0].value).bucket
-    return None, decode(ReplicationTask, first.kvs[0].value).bucket if first.kvs else ""
+        return cursors.kvs[0], _decode_entry(BackfillRecord, cursors.kvs[0]).bucket
+    return None, _decode_entry(ReplicationTask, first.kvs[0]).bucket if first.kvs else ""
+
+
+async def read_task_page(
+    metastore: Metastore,
+    queue: bytes,
+    limit: int,
+    is_new: Callable[[bytes], bool],
+    not_due_ms: tuple[int, int],
+) -> tuple[list[QueuedTask], bool]:
+    """Return the tasks at the head of a queue, and whether more are queued. Raises QueueDamaged.
+
+    Reading continues until half of `limit` tasks have an object key that `is_new`. Rejected versions
+    come last, except those that were rejected within the range `not_due_ms`.
+    """
+    rejected = keys.failed_replications_prefix(queue)
+    due, ahead = (rejected + each.to_bytes(8, "big") for each in not_due_ms)
+    waiting, again, early = await metastore.read(
+        (
+            Range(queue, rejected, limit=limit),
+            Range(rejected, due, limit=limit),
+            Range(ahead, prefix_end(rejected), limit=limit),
+        )
+    )
+    tasks: list[QueuedTask] = []
+    new = 0
+    while True:
+        page = decode_tasks(waiting.kvs)
+        tasks += page
+        new += sum(is_new(each.task.object_key) for each in page)
+        if not waiting.more or 2 * new >= limit:
+            break
+        after = waiting.kvs[-1].key + b"\x00"
+        waiting = await metastore.range(Range(after, rejected, limit=limit))
+    if not waiting.more:
+        tasks += decode_tasks((*again.kvs, *early.kvs))
+    return tasks, waiting.more or again.more or early.more
 
 
 async def repair_queue(metastore: Metastore, queue: bytes) -> None:

@@ -1,10 +1,9 @@
 """Replicates queued versions to remote stores, and records their status.
 
-Each destination of a bucket has its own queue and rounds, so an offline destination delays no
-other. Versions of one key are sent in order, oldest first, and different keys concurrently. Slow
-transfers continue alongside the next round. An unhealthy store is retried with back-off. A version
-that the store rejects is marked FAILED and retried much later, behind all others, so that it blocks
-none.
+Each destination of a bucket has its own queue and window, so an offline destination delays no
+other. Versions of one key are sent in order, oldest first, and different keys concurrently. An
+unhealthy store is retried with back-off. A version that the store rejects is marked FAILED and
+retried much later, behind all others, so that it blocks none.
 """
 
 import asyncio
@@ -12,10 +11,9 @@ import contextlib
 import logging
 import math
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from copy import copy
 from functools import partial
-from itertools import groupby
 from typing import Final
 
 import msgspec
@@ -24,7 +22,7 @@ from gateway.context import Context
 from gateway.domain.encryption import EncryptionError
 from gateway.domain.notifications import SERVICE_PRINCIPAL, EventCause
 from gateway.domain.replication import DESTINATIONS_MAX, ReplicationRule, ReplicationStatus
-from gateway.http_client.s3_client import RemoteRequestError, S3Client
+from gateway.http_client.s3_client import STALL_TIMEOUT_SECONDS, RemoteRequestError, S3Client
 from gateway.kms.interface import KeyServiceError
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import (
@@ -44,20 +42,30 @@ from gateway.objects.errors import BlobDamaged, BlobUnavailable, ObjectsError
 from gateway.s3.errors import S3Error
 from gateway.s3.signing import SigningCredentials
 from ops.keeper.job_status import ReplicationCounts, ReplicationJobStatus
-from ops.keeper.replication.backfill import queue_existing_objects
+from ops.keeper.replication.backfill import PAGE_RECORDS, queue_existing_objects
 from ops.keeper.replication.queues import (
+    QueueDamaged,
     QueuedTask,
     decode_tasks,
     migrate_legacy_tasks,
     pending_queues,
     read_cursor_and_bucket,
+    read_task_page,
     repair_queue,
 )
 from ops.keeper.replication.requests import has_long_tags
-from ops.keeper.replication.sender import RemoteStoreClient, ReplicaRejected, ReplicaSender
-from ops.keeper.target_workers import ROUND_WAIT_SECONDS, TargetWorkers
-from placement.errors import PlacementError
+from ops.keeper.replication.sender import (
+    RemoteOverloaded,
+    RemoteStoreClient,
+    ReplicaRejected,
+    ReplicaSender,
+)
+from ops.keeper.target_workers import TargetWorkers
+from ops.keeper.windows.feeding import QueueFeeder, QueuePage
+from ops.keeper.windows.rule import WindowLimits
+from ops.keeper.windows.sending import Attempt
 from placement.metastore.interface import (
+    OPERATIONS_MAX,
     DeleteRange,
     KeyValue,
     Operation,
@@ -70,22 +78,17 @@ from placement.metastore.interface import (
 from placement.metastore.writes import delete_first_keys, write_all, write_if_unchanged
 from placement.runtime.clock import Clock
 
-TASKS_PER_ROUND: Final = 64
-"""The number of tasks that are read from a queue in one request."""
-CONCURRENT_KEYS: Final = 4
-"""The number of object keys that one replication batch sends concurrently."""
-SLOW_ROUND_SECONDS: Final = 10.0
-"""After this long, a batch of transfers starts no more keys and lets the next batch begin."""
-SLOW_TRANSFERS_MAX: Final = 4
-"""The most slow transfers of a queue that may keep running after their batch has ended."""
+WINDOW_LIMITS: Final = WindowLimits(STALL_TIMEOUT_SECONDS)
 CONCURRENT_ROUNDS_PER_STORE: Final = 64
-"""The most concurrent batches per remote store. After an outage, thousands of buckets may wait."""
+"""The most queues per remote store that are read at once. After an outage, thousands may wait."""
+CONCURRENT_TRANSFERS_PER_STORE: Final = 256
+"""The most transfers to one remote store, from the windows of all buckets together."""
 REJECTED_RETRY_SECONDS: Final = 900.0
 """The delay before a rejected version is retried."""
 QUEUED_VERSIONS_MAX: Final = 1_000_000
 """The most versions queued for one bucket and destination, which take about 200 MB of metadata."""
 _FAILED_KEYS_MAX: Final = 4096
-"""The most failing keys that are remembered per queue, so that later batches can skip them."""
+"""The most failing keys that are remembered per queue, so that later reads can skip them."""
 _DEFER_BATCH_TASKS: Final = 10_000
 _LARGE_QUEUE_TASKS: Final = 10_000
 _QUEUE_COUNT_INTERVAL_SECONDS: Final = 10.0
@@ -125,8 +128,39 @@ def remote_client_factory(clock: Clock) -> RemoteClientFactory:
     return dial
 
 
+class _Route(msgspec.Struct, frozen=True):
+    """A queue's bucket and the sender for its destination, as they were last read."""
+
+    entry: BucketEntry
+    sender: ReplicaSender
+    counts: ReplicationCounts
+
+
+class _RouteChanged(Exception):
+    """The queue's bucket, destination or remote store has become unusable during a round."""
+
+
+class _Outbox:
+    """The versions on their way from one queue."""
+
+    def __init__(self, queue: bytes, route: _Route, send: "_SendTask", clock: Clock) -> None:
+        self.queue = queue
+        self.route = route
+        self.feeder: QueueFeeder[bytes, QueuedTask] = QueueFeeder(
+            partial(send, self), clock, WINDOW_LIMITS, failed_keys_max=_FAILED_KEYS_MAX
+        )
+        self.is_backfilling = False
+        self.backfill_failure: str | None = None
+
+    def begin_round(self, route: _Route) -> None:
+        self.route, self.is_backfilling, self.backfill_failure = route, False, None
+
+
+_SendTask = Callable[[_Outbox, QueuedTask, Attempt], Awaitable[None]]
+
+
 class Replicator:
-    """The background job that replicates queued versions, one batch at a time per queue."""
+    """The background job that replicates queued versions, through one window per queue."""
 
     def __init__(self, context: Context, dial: RemoteClientFactory) -> None:
         self._context = context
@@ -139,11 +173,12 @@ class Replicator:
             lambda: asyncio.Semaphore(CONCURRENT_ROUNDS_PER_STORE)
         )
         """Limits the concurrent rounds of each remote store."""
-        self._in_flight: dict[bytes, set[bytes]] = {}
-        """The object keys that are being sent, by queue."""
+        self._transfers: defaultdict[str, asyncio.Semaphore] = defaultdict(
+            lambda: asyncio.Semaphore(CONCURRENT_TRANSFERS_PER_STORE)
+        )
+        self._outboxes: dict[bytes, _Outbox] = {}
         self._counted_at: dict[bytes, float] = {}
         """When each large queue was last counted."""
-        self._failed_keys: defaultdict[bytes, set[bytes]] = defaultdict(set)
         self._queue_names: dict[bytes, tuple[str, str]] = {}
         self.counts: dict[tuple[str, str], ReplicationCounts] = {}
         """The counters by (bucket name, destination)."""
@@ -163,32 +198,48 @@ class Replicator:
 
     async def work(self) -> bool:
         """Start sending from each idle queue that has tasks. Return whether work remains."""
-        for queue in await pending_queues(self._metastore):
-            name = queue.hex()
-            if self._rounds.can_start_round(name):
-                self._rounds.begin(name, self._run_round_within_limit(queue))
-        return await self._rounds.wait()
+        try:
+            for queue in await pending_queues(self._metastore):
+                name = queue.hex()
+                if self._rounds.can_start_round(name):
+                    self._rounds.begin(name, self._run_round_within_limit(queue))
+            return await self._rounds.wait()
+        except asyncio.CancelledError:
+            await self.close()
+            raise
 
     async def close(self) -> None:
         """Cancel running transfers, which the job's next leader repeats, and close the clients."""
         await self._rounds.close()
+        for queue in tuple(self._outboxes):
+            await self._close_outbox(queue)
         for _, store in self._stores.values():
             store.close()
         self._stores.clear()
 
+    async def _close_outbox(self, queue: bytes) -> None:
+        if (outbox := self._outboxes.pop(queue, None)) is not None:
+            await outbox.feeder.close()
+
     async def _run_round_within_limit(self, queue: bytes) -> bool:
-        """Replicate one batch of a queue once the remote store's concurrency limit allows it."""
-        turns = self._turns[await self._remote_store_for_queue(queue)]
-        with contextlib.ExitStack() as turn:
-            await turns.acquire()
-            turn.callback(turns.release)
-            return await self._run_replication_round(queue, turn)
+        """Run a round of a queue once the remote store's concurrency limit allows it."""
+        async with self._turns[await self._remote_store_for_queue(queue)]:
+            try:
+                return await self._run_replication_round(queue)
+            except (NoSuchBucket, _RouteChanged):
+                return True  # the next round discards the queue or reports the failure
+            except QueueDamaged as error:
+                log.warning(
+                    "a replication queue has a damaged entry, rescanning its bucket: %s", error
+                )
+                await repair_queue(self._metastore, queue)
+                return True
 
     async def _remote_store_for_queue(self, queue: bytes) -> str:
         """Return the name of the queue's remote store, or "" if it is unknown."""
         if queue in self._queue_names:
             return _store_name(self._queue_names[queue][1])
-        with contextlib.suppress(RecordError):
+        with contextlib.suppress(QueueDamaged, RecordError):
             _, bucket = await read_cursor_and_bucket(self._metastore, queue)
             entry = await self._bucket(bucket, queue)
             if entry is not None and entry.replication is not None:
@@ -196,70 +247,67 @@ class Replicator:
                 return _store_name(destinations.get(keys.destination_of_queue(queue), ""))
         return ""
 
-    async def _run_replication_round(self, queue: bytes, turn: contextlib.ExitStack) -> bool:
-        """Send one page of a queue, and return whether more is ready.
-
-        `turn` holds the remote store's concurrency slot, and is closed early to release it.
-        """
+    async def _run_replication_round(self, queue: bytes) -> bool:
+        """Send from a queue for a while, and return whether more is ready. Raises QueueDamaged."""
         destination = keys.destination_of_queue(queue)
-        try:
-            tasks, is_more = await self._read_task_page(queue) if destination else ([], True)
-            cursor, bucket = await read_cursor_and_bucket(self._metastore, queue)
-        except RecordError as error:
-            log.warning("a replication queue has a damaged entry, rescanning its bucket: %s", error)
-            await repair_queue(self._metastore, queue)
-            return True
+        cursor, bucket = await read_cursor_and_bucket(self._metastore, queue)
+        if not bucket:  # the last transfer has just ended
+            return False
         entry = await self._bucket(bucket, queue)
-        replication = None if entry is None else entry.replication
-        destinations = {} if replication is None else replication.destinations
+        destinations = _destinations_of(entry)
         if not destination:
             await migrate_legacy_tasks(self._metastore, queue, destinations)
             return True
         if entry is None or destination not in destinations:  # the bucket or the rule was deleted
-            self._failed_keys.pop(queue, None)
-            self._counted_at.pop(queue, None)
-            names = self._queue_names.pop(queue, None)
-            # else a recreated bucket uses these counters
-            if names is not None and names not in self._queue_names.values():
-                self.counts.pop(names, None)
-            await self._discard_tasks(entry, tasks, cursor)
-            return is_more
+            return await self._discard_page(entry, queue, cursor)
         names = self._queue_names[queue] = entry.name, destinations[destination]
         counts = self.counts.setdefault(names, ReplicationCounts(*names))
-        if not tasks and cursor is None and queue in self._in_flight:
-            turn.close()
-            await self._update_queue_counts(entry, queue, counts, is_more=is_more)
-            await self._context.clock.sleep(ROUND_WAIT_SECONDS)
-            return False
-        sent_before, failure = counts.sent, None
         try:
-            sender = await self._sender_for_destination(entry, destinations[destination])
-            failure = await self._send_all(entry, sender, queue, tasks, counts, turn)
-            # Continue the backfill even if some versions failed: it only needs a store that
-            # responds.
-            if cursor is not None and not is_more:
-                keeps_ids = await sender.preserves_version_ids()
-                await queue_existing_objects(self._metastore, entry, cursor, keeps_ids=keeps_ids)
-        except NoSuchBucket:
-            return True  # the next round discards the queue
+            route = _Route(entry, await self._sender_for_destination(entry, names[1]), counts)
         except (RemoteRequestError, *_SOURCE_READ_ERRORS) as error:
-            failure = str(error)
-        await self._update_queue_counts(entry, queue, counts, is_more=is_more)
-        name = queue.hex()
-        if failure is None:
-            self._rounds.reset_backoff(name)
-            return is_more or cursor is not None
-        counts.failed += 1
-        if self._rounds.back_off(name, progressed=counts.sent > sent_before):
-            log.warning(
-                "replication of bucket %s to %s failed and will be retried: %s", *names, failure
-            )
-        return False
+            await self._close_outbox(queue)
+            await self._update_queue_counts(entry, queue, counts, is_more=False)
+            self._back_off(queue, counts, str(error), progressed=False)
+            return False
+        if queue not in self._outboxes:
+            self._outboxes[queue] = _Outbox(queue, route, self._send_task, self._context.clock)
+        outbox = self._outboxes[queue]
+        outbox.begin_round(route)
+        result = await outbox.feeder.run_round(partial(self._refill, outbox))
+        await self._update_queue_counts(entry, queue, counts, is_more=result.is_more)
+        if outbox.backfill_failure is not None:
+            self._back_off(queue, counts, outbox.backfill_failure, progressed=result.progressed)
+            return False
+        counts.failed += result.failure is not None
+        if result.failure is not None and result.is_first_failure:
+            _log_failure(counts, result.failure)
+        is_more = result.is_more or (outbox.is_backfilling and result.failure is None)
+        pause = None if is_more else result.pause_seconds_max
+        self._rounds.plan_next_round(queue.hex(), progressed=result.progressed, seconds_max=pause)
+        return is_more
 
-    async def _discard_tasks(
-        self, entry: BucketEntry | None, tasks: Sequence[QueuedTask], cursor: KeyValue | None
+    def _back_off(
+        self, queue: bytes, counts: ReplicationCounts, reason: str, *, progressed: bool
     ) -> None:
-        """Discard the tasks and the backfill of a deleted bucket or a removed destination."""
+        counts.failed += 1
+        if self._rounds.back_off(queue.hex(), progressed=progressed):
+            _log_failure(counts, reason)
+
+    async def _discard_page(
+        self, entry: BucketEntry | None, queue: bytes, cursor: KeyValue | None
+    ) -> bool:
+        """Discard tasks and the backfill of a deleted bucket or a removed destination.
+
+        Return whether more tasks are queued.
+        """
+        await self._close_outbox(queue)
+        self._counted_at.pop(queue, None)
+        names = self._queue_names.pop(queue, None)
+        # else a recreated bucket uses these counters
+        if names is not None and names not in self._queue_names.values():
+            self.counts.pop(names, None)
+        page = await self._metastore.range(Range(queue, prefix_end(queue), limit=OPERATIONS_MAX))
+        tasks = decode_tasks(page.kvs)
         if entry is not None:
             for each in tasks:
                 await self._finish_task(
@@ -267,41 +315,53 @@ class Replicator:
                 )
         ends = [each.kv.key for each in tasks] + ([cursor.key] if cursor is not None else [])
         await write_all(self._metastore, [DeleteRange(key) for key in ends])
+        return page.more
 
-    async def _read_task_page(self, queue: bytes) -> tuple[list[QueuedTask], bool]:
-        """Return the next tasks to send, and whether more are queued.
-
-        Reading continues past pages whose keys have all failed before or are being sent. Rejected
-        versions that are due for a retry come last.
-        """
-        # must be taken before the queue is read
-        sent_now = frozenset(self._in_flight.get(queue, ()))
-        rejected = keys.failed_replications_prefix(queue)
+    async def _refill(
+        self, outbox: _Outbox, is_new: Callable[[bytes], bool]
+    ) -> QueuePage[bytes, QueuedTask]:
+        """Return a queue's next tasks by key, and continue its backfill if they are the last."""
+        queue, limit = outbox.queue, outbox.feeder.page_entries
         now_ms, pause_ms = self._context.clock.now_ms(), int(REJECTED_RETRY_SECONDS * 1000)
-        due = rejected + max(now_ms - pause_ms, 0).to_bytes(8, "big")
-        # written by a clock that was ahead
-        ahead = rejected + (now_ms + pause_ms).to_bytes(8, "big")
-        waiting, again, early = await self._metastore.read(
-            (
-                Range(queue, rejected, limit=TASKS_PER_ROUND),
-                Range(rejected, due, limit=TASKS_PER_ROUND),
-                Range(ahead, prefix_end(rejected), limit=TASKS_PER_ROUND),
-            )
-        )
+        # A rejection with a later time was recorded by a clock that was ahead.
+        not_due_ms = max(now_ms - pause_ms, 0), now_ms + pause_ms
+        tasks, is_more = await read_task_page(self._metastore, queue, limit, is_new, not_due_ms)
+        # The rules must be at least as new as the tasks, or a task could seem to match none.
+        entry = await self._bucket(outbox.route.entry.name, queue)
+        if entry is None or keys.destination_of_queue(queue) not in _destinations_of(entry):
+            raise _RouteChanged
+        counts = outbox.route.counts
+        try:
+            sender = await self._sender_for_destination(entry, counts.destination)
+        except (RemoteRequestError, *_SOURCE_READ_ERRORS) as error:
+            raise _RouteChanged from error
+        outbox.route = _Route(entry, sender, counts)
+        if not is_more and outbox.backfill_failure is None:
+            is_more = outbox.is_backfilling = await self._continue_backfill(outbox, limit)
+        lines: dict[bytes, list[QueuedTask]] = {}
+        for each in tasks:
+            lines.setdefault(each.task.object_key, []).append(each)
+        return QueuePage(lines, is_more)
 
-        def left(kvs: Iterable[KeyValue]) -> list[QueuedTask]:
-            return [each for each in decode_tasks(kvs) if each.task.object_key not in sent_now]
+    async def _continue_backfill(self, outbox: _Outbox, records: int) -> bool:
+        """Look at about that many existing objects. Return whether a backfill was in progress.
 
-        tasks = page = left(waiting.kvs)
-        failed_keys = self._failed_keys[queue]
-        while waiting.more and all(each.task.object_key in failed_keys for each in page):
-            after = waiting.kvs[-1].key + b"\x00"
-            waiting = await self._metastore.range(Range(after, rejected, limit=TASKS_PER_ROUND))
-            page = left(waiting.kvs)
-            tasks += page
-        if not waiting.more:
-            tasks += left((*again.kvs, *early.kvs))
-        return tasks, waiting.more or again.more or early.more
+        This continues even if some versions fail, because it only needs a store that responds.
+        """
+        route, key = outbox.route, keys.backfill_progress_key(outbox.queue)
+        keeps_ids = None
+        for _ in range(0, records, PAGE_RECORDS):
+            (cursor,) = await self._metastore.get_many([key])
+            if cursor is None:
+                break
+            if keeps_ids is None:
+                try:
+                    keeps_ids = await route.sender.preserves_version_ids()
+                except RemoteRequestError as error:
+                    outbox.backfill_failure = str(error)
+                    break
+            await queue_existing_objects(self._metastore, route.entry, cursor, keeps_ids=keeps_ids)
+        return keeps_ids is not None
 
     async def _update_queue_counts(
         self, entry: BucketEntry, queue: bytes, counts: ReplicationCounts, *, is_more: bool
@@ -351,83 +411,26 @@ class Replicator:
             known = self._stores[remote.name] = remote, self._dial(remote, secret)
         return ReplicaSender(self._context, known[1], destination.rpartition("/")[2])
 
-    async def _send_all(
-        self,
-        entry: BucketEntry,
-        sender: ReplicaSender,
-        queue: bytes,
-        tasks: Sequence[QueuedTask],
-        counts: ReplicationCounts,
-        turn: contextlib.ExitStack,
-    ) -> str | None:
-        """Send the tasks, and return the first error other than a rejected version, or None.
+    async def _send_task(self, outbox: _Outbox, waiting: QueuedTask, attempt: Attempt) -> None:
+        """Send a task, and report a failure to the window. Raises NoSuchBucket and PlacementError."""
+        async with self._transfers[_store_name(outbox.route.counts.destination)]:
+            route = outbox.route
+            try:
+                await self._send(route, waiting, attempt)
+            except NoSuchBucket:
+                raise
+            except (RemoteRequestError, *_SOURCE_READ_ERRORS) as error:
+                attempt.fail(str(error), is_overloaded=isinstance(error, RemoteOverloaded))
+            finally:
+                route.counts.sent_bytes += route.sender.sent_bytes
+                route.sender.sent_bytes = 0
 
-        Keys that failed before are sent last. Raises NoSuchBucket and PlacementError.
-        """
-        by_key = sorted(tasks, key=lambda each: (each.task.object_key, each.kv.key))
-        lines = [(key, [*line]) for key, line in groupby(by_key, lambda each: each.task.object_key)]
-        failed_keys = self._failed_keys[queue]
-        lines.sort(key=lambda line: line[0] not in failed_keys)
-        failures: list[Exception] = []
-        loop = asyncio.get_running_loop()
-        timer: asyncio.TimerHandle
-
-        def step_aside() -> None:
-            nonlocal timer
-            is_few = len(self._in_flight.get(queue, ())) <= SLOW_TRANSFERS_MAX
-            if is_few and self._rounds.detach(queue.hex()):
-                lines.clear()
-                turn.close()
-            else:
-                timer = loop.call_later(SLOW_ROUND_SECONDS, step_aside)
-
-        async def send_lines() -> None:
-            while lines and not failures:
-                key, line = lines.pop()
-                try:
-                    with self._track_in_flight(queue, key):
-                        for each in line:
-                            await self._send(entry, sender, each, counts)
-                    failed_keys.discard(key)
-                except (RemoteRequestError, PlacementError, *_SOURCE_READ_ERRORS) as error:
-                    if len(failed_keys) < _FAILED_KEYS_MAX:
-                        failed_keys.add(key)
-                    failures.append(error)
-
-        timer = loop.call_later(SLOW_ROUND_SECONDS, step_aside)
-        try:
-            async with asyncio.TaskGroup() as group:
-                for _ in range(CONCURRENT_KEYS):
-                    group.create_task(send_lines())
-        finally:
-            timer.cancel()
-        counts.sent_bytes += sender.sent_bytes
-        if failures and isinstance(failures[0], (NoSuchBucket, PlacementError)):
-            raise failures[0]
-        return str(failures[0]) if failures else None
-
-    @contextlib.contextmanager
-    def _track_in_flight(self, queue: bytes, key: bytes) -> Iterator[None]:
-        self._in_flight.setdefault(queue, set()).add(key)
-        try:
-            yield
-        finally:
-            self._in_flight[queue].discard(key)
-            if not self._in_flight[queue]:
-                del self._in_flight[queue]
-
-    async def _send(
-        self,
-        entry: BucketEntry,
-        sender: ReplicaSender,
-        waiting: QueuedTask,
-        counts: ReplicationCounts,
-    ) -> None:
+    async def _send(self, route: _Route, waiting: QueuedTask, attempt: Attempt) -> None:
         """Replicate one version and record its status.
 
         Raises RemoteRequestError or a read error, in which case the task stays queued.
         """
-        task = waiting.task
+        entry, sender, task = route.entry, route.sender, waiting.task
         if task.upload_id:
             key = keys.s3_key_of_record_key(task.object_key).decode()
             await sender.abort_upload(key, task.upload_id)
@@ -448,21 +451,23 @@ class Replicator:
             # Newer versions were sent since, and this one would supersede them.
             await self._finish_task(entry, waiting, None, "")
             return
+        attempt.reserve(version.record.size_bytes if task.is_new else 0)
         try:
-            note = partial(self._save_upload_id, waiting)
-            is_made = task.is_new and await sender.send(version, rule, note)
-            # A new replica already has these attributes, except tags that are too long for a
-            # header.
-            if not is_made or has_long_tags(version.record):
-                await sender.update_tags_and_lock(
-                    version,
-                    is_current=is_current or task.is_new,
-                    may_end_retention=entry.record.object_lock and not is_made,
-                )
+            with attempt.timed():
+                note = partial(self._save_upload_id, waiting)
+                is_made = task.is_new and await sender.send(version, rule, note)
+                # A new replica already has these attributes, except tags that are too long for a
+                # header.
+                if not is_made or has_long_tags(version.record):
+                    await sender.update_tags_and_lock(
+                        version,
+                        is_current=is_current or task.is_new,
+                        may_end_retention=entry.record.object_lock and not is_made,
+                    )
         except (ReplicaRejected, BlobDamaged) as rejection:
             await self._record_rejection(entry, waiting, version, rule, rejection)
             return
-        counts.sent += 1
+        route.counts.sent += 1
         await self._finish_task(entry, waiting, version, ReplicationStatus.COMPLETED)
 
     async def _record_rejection(
@@ -541,8 +546,8 @@ class Replicator:
                     replication=failure,
                 )
                 done = (*done, *events)
+        current = sent  # the transaction fails if the version has changed since
         for _ in range(_ATTEMPTS_MAX):
-            current = None if sent is None else await self._read_task_version(entry, waiting.task)
             is_amended = (
                 status != ReplicationStatus.FAILED
                 and current is not None
@@ -567,6 +572,18 @@ class Replicator:
             )
             if (await self._metadata.transactions.run(txn)).succeeded:
                 return
+            current = await self._read_task_version(entry, waiting.task)
+
+
+def _destinations_of(entry: BucketEntry | None) -> Mapping[bytes, str]:
+    return {} if entry is None or entry.replication is None else entry.replication.destinations
+
+
+def _log_failure(counts: ReplicationCounts, reason: str) -> None:
+    log.warning(
+        "replication of bucket %s to %s failed and will be retried: %s",
+        *(counts.bucket, counts.destination, reason),
+    )
 
 
 def _store_name(destination: str) -> str:

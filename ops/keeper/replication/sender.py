@@ -10,6 +10,7 @@ from gateway.context import Context
 from gateway.domain.replication import REPLICA_HEADER, ReplicationRule
 from gateway.domain.versions import format_version_id
 from gateway.http.response_head import SERVER_NAME
+from gateway.http_client.client import OVERLOAD_STATUSES
 from gateway.http_client.documents import (
     SentPart,
     legal_hold_body,
@@ -61,6 +62,10 @@ class ReplicaRejected(Exception):
     def __init__(self, message: str, code: str = "") -> None:
         super().__init__(message)
         self.code = code
+
+
+class RemoteOverloaded(RemoteRequestError):
+    """The remote store asked for fewer requests."""
 
 
 class _InvalidRequest(ReplicaRejected):
@@ -301,7 +306,8 @@ def _require_healthy(response: RemoteResponse) -> None:
     is_elsewhere = 300 <= response.status < 400
     if is_unable or is_elsewhere or response.status in _RETRYABLE_STATUSES:
         code, _ = parse_error(response.body)
-        raise RemoteRequestError(f"the remote store returned {response.status} {code}".strip())
+        kind = RemoteOverloaded if response.status in OVERLOAD_STATUSES else RemoteRequestError
+        raise kind(f"the remote store returned {response.status} {code}".strip())
 
 
 def _require_success(response: RemoteResponse) -> None:

@@ -57,30 +57,6 @@ async def test_unexpected_error_delays_only_its_own_target(
     assert workers.can_start_round("one")
 
 
-async def test_detached_worker_is_cancelled_with_the_others() -> None:
-    workers = TargetWorkers(TestClock())
-    running = 0
-
-    async def takes_long() -> bool:
-        nonlocal running
-        running += 1
-        try:
-            await asyncio.Event().wait()
-        finally:
-            running -= 1
-        return False
-
-    workers.begin("one", takes_long())
-    assert not workers.can_start_round("one")
-    assert workers.detach("one")
-    assert not workers.detach("one")
-    assert workers.can_start_round("one")
-    workers.begin("one", takes_long())
-    await eventually_async(lambda: running == 2)
-    await workers.close()
-    assert running == 0
-
-
 @pytest.mark.parametrize(("seconds", "end"), [(0.0, 0.0), (0.5, 100.5), (1.0, 101.0), (60, 120.0)])
 def test_pauses_that_begin_at_different_times_end_together(seconds: float, end: float) -> None:
     for now in (99.999, 100.0, 100.2):

@@ -18,6 +18,8 @@ from ops.keeper.notifications import delivery as notifications
 from ops.keeper.notifications.brokers.interface import EventTarget
 from ops.keeper.notifications.delivery import AGE_SECONDS_MAX, EventDelivery
 from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS
+from ops.keeper.windows.feeding import PAGE_ENTRIES_MIN
+from ops.keeper.windows.sending import FAILURES_BEFORE_HALT
 from placement.errors import OutcomeUnknown
 from placement.membership.records import CLUSTER, cluster_record
 from placement.membership.records import encode as encode_membership
@@ -145,20 +147,20 @@ async def test_event_does_not_expire_before_its_first_attempt() -> None:
 
 async def test_event_does_not_expire_because_another_was_rejected() -> None:
     harness = await create_harness()
-    names = [f"{number:03}" for number in range(3 * notifications.EVENTS_PER_ROUND)]
-    harness.webhooks.never |= {*names[: notifications.WEBHOOK_CONCURRENCY]}
+    names = [f"{number:03}" for number in range(3 * PAGE_ENTRIES_MIN)]
+    harness.webhooks.never |= {*names[:FAILURES_BEFORE_HALT]}
     await harness.queue("one", *names, age_seconds=2 * AGE_SECONDS_MAX)
     await harness.later(0)
     await harness.later(BACKOFF_RANGE_SECONDS[0])
-    assert [key for _, key in harness.webhooks.taken] == names[notifications.WEBHOOK_CONCURRENCY :]
-    assert harness.duty.deliveries["one"].dropped == notifications.WEBHOOK_CONCURRENCY
+    assert [key for _, key in harness.webhooks.taken] == names[FAILURES_BEFORE_HALT:]
+    assert harness.duty.deliveries["one"].dropped == FAILURES_BEFORE_HALT
 
 
 async def test_rejected_event_is_not_retried_with_every_page() -> None:
     """A timeout on every page would limit delivery to about ten events per second."""
     harness = await create_harness()
     harness.webhooks.never.add("000")
-    names = [f"{number:03}" for number in range(3 * notifications.EVENTS_PER_ROUND)]
+    names = [f"{number:03}" for number in range(3 * PAGE_ENTRIES_MIN)]
     await harness.queue("one", *names)
     await harness.later(0)
     await harness.later(BACKOFF_RANGE_SECONDS[0])
@@ -171,7 +173,7 @@ async def test_rejected_event_is_not_retried_with_every_page() -> None:
 async def test_many_rejected_events_do_not_block_others() -> None:
     """More events are rejected than fit in one send batch or one read page."""
     harness = await create_harness()
-    names = [f"{number:03}" for number in range(notifications.EVENTS_PER_ROUND + 10)]
+    names = [f"{number:03}" for number in range(PAGE_ENTRIES_MIN + 10)]
     harness.webhooks.never.update(names)
     await harness.queue("one", *names, "then taken", "z")
     harness.webhooks.never.add("then taken")
@@ -190,10 +192,10 @@ async def test_rejections_are_remembered_when_an_earlier_event_arrives() -> None
     others.
     """
     harness = await create_harness()
-    names = [f"{number:03}" for number in range(3 * notifications.EVENTS_PER_ROUND)]
+    names = [f"{number:03}" for number in range(3 * PAGE_ENTRIES_MIN)]
     harness.webhooks.never.update(names)
     await harness.queue("one", *names)
-    for _ in names[:: notifications.WEBHOOK_CONCURRENCY]:
+    for _ in names[::FAILURES_BEFORE_HALT]:
         await harness.later(BACKOFF_RANGE_SECONDS[1])
     await harness.queue("one", "early", age_seconds=9)
     await harness.later(BACKOFF_RANGE_SECONDS[1])

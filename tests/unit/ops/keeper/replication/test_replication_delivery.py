@@ -21,6 +21,7 @@ from gateway.operations.objects.lock_headers import LOCK_MODE_HEADER, RETAIN_UNT
 from ops.keeper.replication import replicator as replication
 from ops.keeper.replication.replicator import REJECTED_RETRY_SECONDS
 from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS
+from ops.keeper.windows.feeding import PAGE_ENTRIES_MIN
 from placement.metastore.interface import Put, Range, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.replicated_bucket import RULE, ReplicatedBucket
@@ -279,8 +280,8 @@ async def test_unreadable_or_temporarily_rejected_version_does_not_block_others(
 
 async def test_many_stuck_versions_do_not_block_others() -> None:
     harness = await ReplicatedBucket().ready()
-    names = [f"{number:03}" for number in range(3 * replication.TASKS_PER_ROUND)]
-    stuck, others = names[: -replication.TASKS_PER_ROUND], names[-replication.TASKS_PER_ROUND :]
+    names = [f"{number:03}" for number in range(3 * PAGE_ENTRIES_MIN)]
+    stuck, others = names[:-PAGE_ENTRIES_MIN], names[-PAGE_ENTRIES_MIN:]
     harness.far.failing = set(stuck)
     for name in names:
         await harness.put(name)
@@ -522,7 +523,7 @@ async def test_backfill_sends_a_deleted_object_before_its_delete_marker() -> Non
     await harness.configure(msgspec.structs.replace(RULE, existing=True))
     await harness.start_backfill()
     await harness.later()
-    assert harness.far.methods_and_keys() == [("PUT", "a"), ("DELETE", "a"), ("PUT", "a")]
+    assert harness.far.methods_and_keys() == [("PUT", "a"), ("PUT", "a"), ("DELETE", "a")]
 
 
 async def test_destination_behind_a_proxy_that_hides_its_name_gets_every_version() -> None:

@@ -105,6 +105,7 @@ async def test_version_changed_during_its_backfill_is_sent_again() -> None:
         await harness.duty.work()
     harness.other.before = lambda: harness.tag("a")
     await harness.later()
+    await harness.later(1)
     assert (harness.other.methods_and_keys(), harness.other.tags) == (
         [("PUT", "a"), ("PUT", "a")],
         {"a": "a=b"},

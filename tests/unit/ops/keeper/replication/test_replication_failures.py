@@ -10,8 +10,11 @@ from gateway.domain.replication import destination_id
 from gateway.domain.versions import format_version_id
 from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
 from gateway.metadata import keys
+from ops.keeper import target_workers
 from ops.keeper.replication import replicator as replication
 from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS
+from ops.keeper.windows import feeding
+from ops.keeper.windows.feeding import PAGE_ENTRIES_MIN
 from placement.metastore.interface import Put, Range, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.replicated_bucket import RULE, ReplicatedBucket
@@ -99,7 +102,7 @@ async def test_unexpected_precondition_failure_marks_the_version_failed() -> Non
 
 async def test_many_stuck_versions_are_dropped_when_no_rule_matches_them() -> None:
     harness = await ReplicatedBucket().ready()
-    names = [f"{number:03}" for number in range(3 * replication.TASKS_PER_ROUND)]
+    names = [f"{number:03}" for number in range(3 * PAGE_ENTRIES_MIN)]
     harness.far.failing = set(names)
     for name in names:
         await harness.put(name)
@@ -126,7 +129,8 @@ async def test_rejection_with_a_timestamp_in_the_future_is_retried() -> None:
 async def test_slow_version_does_not_block_later_ones(
     monkeypatch: pytest.MonkeyPatch, fails: bool
 ) -> None:
-    monkeypatch.setattr(replication, "SLOW_ROUND_SECONDS", 0.01)
+    monkeypatch.setattr(feeding, "ROUND_WAIT_SECONDS", 0.01)
+    monkeypatch.setattr(target_workers, "ROUND_WAIT_SECONDS", 0.01)
     harness = await ReplicatedBucket().ready()
     begun, is_there = asyncio.Event(), asyncio.Event()
 
@@ -140,7 +144,7 @@ async def test_slow_version_does_not_block_later_ones(
     made = [await harness.put("huge")]
     while not begun.is_set():
         await harness.duty.work()
-    names = [f"{number}" for number in range(3 * replication.CONCURRENT_KEYS)]
+    names = [f"{number}" for number in range(3 * replication.WINDOW_LIMITS.initial_size)]
     async with asyncio.timeout(10):
         for name in names:
             await harness.put(name)
