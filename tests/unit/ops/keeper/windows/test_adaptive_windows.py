@@ -39,7 +39,7 @@ def now():
 
 def slow_down_metadata(rig):
     """Let every call take 5 ms, and return the counts of the calls."""
-    calls = Counter()
+    calls = Counter[str]()
     rig.clock.monotonic = now
 
     def delay(name):
@@ -86,7 +86,7 @@ class Receiver:
         self.seconds, self.refuses, self.spread = seconds, refuses, spread
         self.threads = asyncio.Semaphore(threads)
         self.random = random.Random(1)
-        self.accepted, self.errors = [], Counter()
+        self.accepted, self.errors = [], Counter[str]()
         self.hanging, self.rejected = set(), set()
         self.rig = Rig()
         self.job = EventDelivery(self.rig.metadata, self.rig.clock, self.send)
@@ -130,7 +130,7 @@ class Receiver:
         """Return the events per second until that many have arrived, each once and in order."""
         count = count or self.queued
         seconds = await run_until(self.job, lambda: len(self.accepted) >= count)
-        latest = {}
+        latest = dict[str, str]()
         for name, sequencer in self.accepted:
             assert sequencer > latest.get(name, ""), name
             latest[name] = sequencer
@@ -212,7 +212,7 @@ async def test_webhook_that_is_down_gets_few_requests():
 
 @in_virtual_time
 async def test_replaced_destination_gets_the_rest_of_the_backlog():
-    receiver, urls = Receiver(1.0, threads=4), Counter()
+    receiver, urls = Receiver(1.0, threads=4), Counter[str]()
 
     async def send(target, *args):
         urls[target.url] += 1
@@ -241,7 +241,7 @@ async def test_replication_at_50_ms_sends_over_800_versions_per_second(is_backfi
         await asyncio.sleep(0.05)
         return await real_request(*args, **more)
 
-    harness.far.request = request
+    harness.far.request = request  # type: ignore[method-assign]
     calls = slow_down_metadata(harness.rig)
     seconds = await run_until(harness.duty, lambda: harness.duty.sent >= 3000)
     assert 3000 / seconds > 800
@@ -251,7 +251,7 @@ async def test_replication_at_50_ms_sends_over_800_versions_per_second(is_backfi
 
 @in_virtual_time
 async def test_large_transfers_share_bounded_memory_and_let_small_ones_pass():
-    limits, held, most, finished = WindowLimits(60.0), Counter(), Counter(), {}
+    limits, held, most, finished = WindowLimits(60.0), Counter[int](), Counter[int](), {}
 
     async def send(item, attempt):
         number, size_bytes = item
@@ -263,7 +263,7 @@ async def test_large_transfers_share_bounded_memory_and_let_small_ones_pass():
         held[size_bytes] -= 1
         finished[number] = now()
 
-    window = SendWindow(send, LoopClock(), limits)
+    window = SendWindow[int, tuple[int, int]](send, LoopClock(), limits)
     for number in range(1040):
         window.add(number, [(number, 10**9 if number < 40 else 100)])
     await window.wait_until_idle(10_000)
