@@ -14,7 +14,14 @@ from placement.metastore.interface import Event, KeyValue, WatchBatch
 
 CHANGES_MAX = 100_000
 SIZE_BYTES_MAX = 32 << 20
-WATCHES_MAX = 4096
+WATCHES_MAX = 32_768
+RANGES_MAX = 4096
+"""The most different key ranges that are watched. Every commit visits each of them."""
+RESERVED_WATCHES = 1024
+"""The room beyond both limits for ranges that span several kinds of keys.
+
+Only background jobs watch those, for example to copy the metadata to the drives.
+"""
 _BATCH_EVENTS_MAX = 1000
 _BATCH_SIZE_BYTES_MAX = 4 << 20
 _CHANGE_OVERHEAD_BYTES = 300
@@ -112,7 +119,10 @@ class RecentRevisions:
 
 
 class _Watch:
-    """The state of one watch. `position` is the next revision to deliver."""
+    """The state of one watch.
+
+    `position` is the next revision to deliver. It is brought up to date when the watch is woken.
+    """
 
     __slots__ = ("key", "pending", "position", "previous", "range_end", "waiter")
 
@@ -129,7 +139,10 @@ class _Watch:
     def covers(self, key: bytes) -> bool:
         return self.key <= key and (key < self.range_end or self.range_end == b"\x00")
 
-    def wake(self) -> None:
+    def wake(self, position: int) -> None:
+        """Wake the watch. If it was waiting, it has no changes before `position`."""
+        if not self.pending:
+            self.position = max(self.position, position)
         self.pending = True
         if self.waiter is not None and not self.waiter.done():
             self.waiter.set_result(None)
@@ -145,7 +158,9 @@ class WatchDispatcher:
         self.revision = revision
         """The newest durable revision. Later revisions are not delivered yet."""
         self._recent = recent
-        self._watches: set[_Watch] = set()
+        self._watches: dict[tuple[bytes, bytes], dict[_Watch, None]] = {}
+        """The watches by their key range."""
+        self._count = 0
         self._error: MetastoreUnavailable | None = None
 
     def advance(self, revision: int) -> None:
@@ -164,20 +179,19 @@ class WatchDispatcher:
         # If some of the new revisions were already evicted, wake every watch so that it detects the
         # gap.
         is_lost = self._recent.floor > self.revision
-        self.revision = revision
-        for watch in self._watches:
-            if not watch.pending:
-                # Only the first key at or after the range's start needs checking.
-                at = bisect_left(keys, watch.key)
-                if is_lost or (at < len(keys) and watch.covers(keys[at])):
-                    watch.wake()
-                elif watch.position <= revision:
-                    watch.position = revision + 1
+        first, self.revision = self.revision + 1, revision
+        for (start, end), watches in self._watches.items():
+            # Only the first key at or after the range's start needs checking.
+            at = bisect_left(keys, start)
+            if is_lost or (at < len(keys) and (keys[at] < end or end == b"\x00")):
+                for watch in watches:
+                    watch.wake(first)
 
     def fail(self, error: MetastoreUnavailable) -> None:
         self._error = error
-        for watch in self._watches:
-            watch.wake()
+        for watches in self._watches.values():
+            for watch in watches:
+                watch.wake(self.revision + 1)
 
     async def watch(
         self,
@@ -188,13 +202,11 @@ class WatchDispatcher:
         previous: bool = False,
     ) -> AsyncIterator[WatchBatch]:
         """Yield a range's changes in batches. The first batch is immediate and may be empty."""
-        if len(self._watches) >= WATCHES_MAX:
-            raise MetastoreUnavailable("too many watches")
         watch = _Watch(key, range_end, start_revision or self.revision + 1, previous=previous)
         if watch.position <= self._recent.floor:
             raise RevisionCompacted(self._recent.floor)
         watch.pending = True
-        self._watches.add(watch)
+        self._register(watch)
         first = True
         try:
             while True:
@@ -208,7 +220,24 @@ class WatchDispatcher:
                 watch.waiter = asyncio.get_running_loop().create_future()
                 await watch.waiter
         finally:
-            self._watches.discard(watch)
+            self._unregister(watch)
+
+    def _register(self, watch: _Watch) -> None:
+        span = watch.key, watch.range_end
+        is_wide = watch.range_end == b"\x00" or watch.key[:1] != watch.range_end[:1]
+        reserve = RESERVED_WATCHES if is_wide else 0
+        is_range_allowed = span in self._watches or len(self._watches) < RANGES_MAX + reserve
+        if self._count >= WATCHES_MAX + reserve or not is_range_allowed:
+            raise MetastoreUnavailable("too many watches")
+        self._watches.setdefault(span, {})[watch] = None
+        self._count += 1
+
+    def _unregister(self, watch: _Watch) -> None:
+        span = watch.key, watch.range_end
+        del self._watches[span][watch]
+        if not self._watches[span]:
+            del self._watches[span]
+        self._count -= 1
 
     def _next_batch(self, watch: _Watch) -> WatchBatch:
         events: list[Event] = []

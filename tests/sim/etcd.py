@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from gateway.metadata import keys as names
 from placement.errors import LeaseNotFound, MetastoreUnavailable, OutcomeUnknown
@@ -189,18 +189,7 @@ class Etcd:
 def _make_store(process: Process, revision: int) -> MemoryMetastore:
     store = MemoryMetastore(process, randomness=process, history=RecentRevisions(revision))
     store._revision = store._watches.revision = revision
-    store._watches._watches = OrderedSet()  # type: ignore[assignment]
     return store
-
-
-class OrderedSet(dict[Any, None]):
-    """A set that iterates in insertion order, so that runs do not depend on memory addresses."""
-
-    def add(self, member: Any) -> None:
-        self[member] = None
-
-    def discard(self, member: Any) -> None:
-        self.pop(member, None)
 
 
 class EtcdClient:
