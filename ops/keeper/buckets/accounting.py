@@ -20,6 +20,7 @@ from gateway.metadata.store import Metadata
 from gateway.metadata.watched_cache import WatchedCache
 from ops.keeper.batches import chunks
 from ops.keeper.buckets.counts import RecountNeeded, UsageCounter
+from ops.keeper.buckets.urgent_usage import UsageChange, select_urgent_buckets
 from ops.keeper.buckets.usage_checkpoint import (
     find_resume_points,
     read_incarnation,
@@ -305,13 +306,23 @@ class BucketAccounting:
             PUBLISH_ALL_INTERVAL_SECONDS, len(self._changed) * PUBLISH_ALL_SECONDS_PER_BUCKET
         )
         if now - self._all_published_at < min(interval, CHECKPOINT_INTERVAL_SECONDS):
-            await self._publish(filter(self._has_quota, self._changed))
+            await self._publish(self._urgent_buckets())
             return
         if self._changed:
             self._all_published_at = now
         await self._publish(self._changed)
         if self._is_checkpoint_due():
             await self._save_checkpoint()
+
+    def _urgent_buckets(self) -> list[bytes]:
+        quotas, changes = self._metadata.quotas, []
+        for bucket_id in filter(self._has_quota, self._changed):
+            count, known = self._counts[bucket_id], quotas.usage.get(bucket_id)
+            published = None if known is None else known.amount
+            changes.append(UsageChange(bucket_id, count.owner, published, count.usage(0, 0).amount))
+        return select_urgent_buckets(
+            changes, quotas.buckets, quotas.accounts, quotas.used_by_account
+        )
 
     async def _publish(self, bucket_ids: Iterable[bytes]) -> None:
         """Save these buckets' usage, unless it includes changes that the watch has yet to see."""

@@ -10,7 +10,7 @@ import pytest
 from gateway.domain.quotas import Quota
 from gateway.metadata import keys
 from gateway.metadata.limit_changes import read_usage, set_bucket_quota
-from gateway.metadata.limit_records import UsageRecord
+from gateway.metadata.limit_records import QuotaRecord, UsageRecord
 from gateway.metadata.multipart.uploads import DONE, OPEN
 from gateway.metadata.records import (
     BlobRef,
@@ -593,3 +593,35 @@ async def test_untrusted_count_is_not_continued(cause: str) -> None:
     await rig.memory.txn(Txn((), writes.get(cause, ())))
     assert await rig.take_over() == ({"busy", "idle"} if cause == "incarnation" else {"idle"})
     await rig.job.close()
+
+
+@pytest.mark.parametrize("account_objects_max", [10**6, 1000])
+async def test_small_changes_of_many_buckets_with_quotas_wait(account_objects_max: int) -> None:
+    """Every worker decodes each count. A change that matters to a quota must still not wait."""
+    rig = Rig()
+    await rig.ready()
+    tight, *roomy = await create_buckets(rig, *(f"busy{number}" for number in range(300)))
+    await set_bucket_quota(rig.metadata, "busy0", Quota(objects_max=50))
+    quota = encode(QuotaRecord(objects_max=account_objects_max))
+    await rig.memory.txn(Txn((), (Put(keys.ACCOUNT_QUOTAS + OWNER.account_id.encode(), quota),)))
+    job = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
+    for _ in range(2):
+        await rig.metadata.quotas.mirror.load()
+        await settle(rig, job)
+    for bucket in (tight, *roomy):
+        put = Put(keys.current_object_key(bucket, b"key"), encode(rig.record()))
+        await rig.memory.txn(Txn((), (put,)))
+    for _ in range(20):
+        await asyncio.sleep(0)
+
+    async def count_published(buckets: list[BucketId]) -> int:
+        usages = [await read_usage(rig.metadata, each) for each in buckets]
+        return sum(usage.objects for usage in usages if usage is not None)
+
+    rig.clock.seconds += 0.5
+    await job.work()
+    assert await count_published([tight]) == 1
+    assert await count_published(roomy) == (len(roomy) if account_objects_max == 1000 else 0)
+    await settle(rig, job)
+    assert await count_published(roomy) == len(roomy)
+    await job.close()
