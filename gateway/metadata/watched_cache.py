@@ -12,6 +12,8 @@ from placement.runtime.clock import Clock, Randomness
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 
 RETRY_SECONDS = 0.5
+REFUSED_RETRY_SECONDS_MAX = 8.0
+"""The longest pause while watches are refused. Each attempt reads all keys again."""
 _PAGE_RECORDS = 1000
 log = logging.getLogger("ostraka.mirror")
 
@@ -83,18 +85,24 @@ class WatchedCache:
         return revision
 
     async def _load_and_watch(self) -> None:
+        pause_seconds = RETRY_SECONDS
         while True:
+            is_refused = False
             try:
                 revision = await self.load()
+                is_refused = True
                 watch = self._metastore.watch(
                     self._prefix, prefix_end(self._prefix), start_revision=revision + 1
                 )
                 async for batch in watch:
+                    is_refused = False
                     for event in batch.events:
                         self._apply(event)
             except PlacementError as error:
                 log.info("the metadata watch on %r ended: %s", self._prefix, error)
-            await self._clock.sleep(RETRY_SECONDS * (0.5 + self._randomness.uniform()))
+            longer = min(2 * pause_seconds, REFUSED_RETRY_SECONDS_MAX)
+            pause_seconds = longer if is_refused else RETRY_SECONDS
+            await self._clock.sleep(pause_seconds * (0.5 + self._randomness.uniform()))
 
     def _apply(self, event: Event) -> None:
         if not event.deleted:

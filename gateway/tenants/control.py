@@ -14,6 +14,7 @@ from gateway.tenants.pacing import PacedBody
 from gateway.tenants.throttle import CallerLimits, RequestThrottle, find_caller_limits
 from gateway.tenants.usage import Tenant, Usage, UsageReport, identify_tenant
 from placement.metastore.interface import Metastore
+from placement.rpc.client import RpcClient
 from placement.runtime.clock import Clock, Randomness
 
 CALLERS_CACHED_MAX: Final = 10_000
@@ -37,11 +38,16 @@ class TenantControl:
     """
 
     def __init__(
-        self, table: RateLimitTable, metastore: Metastore, clock: Clock, randomness: Randomness
+        self,
+        table: RateLimitTable,
+        metastore: Metastore,
+        clock: Clock,
+        randomness: Randomness,
+        relay: RpcClient | None = None,
     ) -> None:
         self.limits = table.limits
         self._limited_buckets = table.buckets
-        self._exchange = DemandExchange(table, metastore, clock, randomness)
+        self._exchange = DemandExchange(table, metastore, clock, randomness, relay)
         self._limiter = self._exchange.limiter
         self._scheduler = self._exchange.scheduler
         self._callers: dict[str, _Caller] = {}

@@ -159,8 +159,9 @@ class FairScheduler:
     ) -> None:
         """Replace what another worker has published."""
         state = (flooding, has_light_tenant)
-        if self._other_workers.pop(worker, ((), False)) == state == ((), False):
+        if self._other_workers.get(worker, ((), False)) == state:
             return
+        self._other_workers.pop(worker, None)
         if flooding or has_light_tenant:
             self._other_workers[worker] = state
         self._update_queues()

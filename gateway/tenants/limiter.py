@@ -6,19 +6,20 @@ from typing import Final, Generic, TypeVar
 
 from gateway.metadata.settings.rate_limits import RateLimitRecord, RateLimitTable
 from gateway.tenants.allowances import Allowance, ByteAllowance, OutsiderAllowance
-from gateway.tenants.shares import INITIAL_DEMAND_FRACTION, compute_outsiders_share, compute_share
+from gateway.tenants.demands import (
+    OUTSIDERS,
+    PUBLISHED_DEMANDS_MAX,
+    USED,
+    OtherDemands,
+    Shares,
+    subject_affected_by,
+)
+from gateway.tenants.shares import INITIAL_DEMAND_FRACTION, choose_published_demand
 from gateway.tenants.usage import Usage
 from placement.runtime.clock import Clock
 
-PUBLISHED_DEMANDS_MAX: Final = 2000
-"""A worker publishes this many demands of each kind at most, those closest to their limits."""
-OUTSIDERS: Final = "outsiders:"
-"""The prefix of a bucket's subject for the requests of anonymous callers and other accounts.
-
-These outsiders have an allowance of their own, so they cannot use up that of the bucket's owner.
-"""
-_USED: Final = "used:"
-"""The prefix of a bucket's subject under which the rate of its owner's requests is published."""
+PROMPT_PARTICIPANTS_MAX: Final = 32
+"""With more other participants, shares are computed once per second instead of at every message."""
 
 A = TypeVar("A", bound=Allowance)
 
@@ -40,8 +41,8 @@ class SharedAllowances(Generic[A]):
         self._create = create
         self._published: Mapping[str, float] = {}
         """This worker's demands as the other workers know them."""
-        self._by_worker: dict[bytes, Mapping[str, float]] = {}
-        self._by_subject: dict[str, dict[bytes, float]] = {}
+        self._others = OtherDemands()
+        self._granted: Shares | None = None
 
     def open(self, subject: str) -> A | None:
         """Return the allowance for a subject, or None if it has no limit of this kind."""
@@ -68,17 +69,14 @@ class SharedAllowances(Generic[A]):
             self.in_use.pop(subject).close()
 
     def set_other_demands(self, worker: bytes, demands: Mapping[str, float]) -> None:
-        """Replace the demands of another worker."""
-        before = self._by_worker.pop(worker, {})
-        for subject in before.keys() - demands.keys():
-            del self._by_subject[subject][worker]
-            if not self._by_subject[subject]:
-                del self._by_subject[subject]
-        for subject, demand in demands.items():
-            self._by_subject.setdefault(subject, {})[worker] = demand
-        if demands:
-            self._by_worker[worker] = demands
-        self._update_shares(before.keys() | demands.keys())
+        """Replace the demands of another participant."""
+        if self._others.update(worker, demands) <= PROMPT_PARTICIPANTS_MAX:
+            self._update_shares(self._others.take_changed_names())
+
+    def set_granted(self, shares: Shares | None) -> None:
+        """Use the shares that a relay has computed, or with None, compute them here again."""
+        self._granted = shares
+        self._update_shares(self.in_use)
 
     def set_published_demands(self, demands: Mapping[str, float]) -> None:
         """Use this worker's own demands, now that the other workers can see them."""
@@ -92,6 +90,7 @@ class SharedAllowances(Generic[A]):
             usage = usage_by_subject.setdefault(subject.removeprefix(OUTSIDERS), Usage())
             if not allowance.measure(now, usage):
                 del self.in_use[subject]
+        self._update_shares(self._others.take_changed_names())
 
     def collect_demands(self) -> dict[str, float]:
         """Return the demands to publish, by subject, and the rates that bucket owners have used."""
@@ -103,24 +102,21 @@ class SharedAllowances(Generic[A]):
         demands = {}
         for _, subject in heapq.nlargest(PUBLISHED_DEMANDS_MAX, wanted):
             allowance = self.in_use[subject]
-            demands[subject] = allowance.demand
+            before = self._published.get(subject, 0.0)
+            demands[subject] = choose_published_demand(allowance.limit, before, allowance.demand)
             if subject.startswith("bucket/") and not isinstance(allowance, ByteAllowance):
-                demands[_USED + subject] = allowance.used_rate
+                demands[USED + subject] = allowance.used_rate
         return demands
 
     def _share(self, subject: str, limit: int) -> float:
+        if (granted := self._granted) is not None:
+            return min(granted.own.get(subject, granted.offered.get(subject, limit)), limit)
         own = self._published.get(subject) or INITIAL_DEMAND_FRACTION * limit
-        others = self._by_subject.get(subject, {}).values()
-        if not subject.startswith(OUTSIDERS):
-            return compute_share(limit, own, others)
-        name = _USED + subject.removeprefix(OUTSIDERS)
-        used = self._published.get(name, 0.0) + sum(self._by_subject.get(name, {}).values())
-        return compute_outsiders_share(limit - used, own, others)
+        return self._others.compute_share(subject, limit, own, self._published)
 
     def _update_shares(self, names: Iterable[str]) -> None:
         now = self._clock.monotonic()
-        for name in names:
-            subject = OUTSIDERS + name.removeprefix(_USED) if name.startswith(_USED) else name
+        for subject in map(subject_affected_by, names):
             if (allowance := self.in_use.get(subject)) is not None:
                 allowance.set_rate(now, self._share(subject, allowance.limit))
 

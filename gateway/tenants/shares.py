@@ -4,15 +4,17 @@ Every worker applies the same function to the same published demands, so the sha
 limit without any agreement between the workers.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Final
 
 HEADROOM: Final = 1.1
 """A worker asks for this multiple of what it measured, so that a steady client is not rejected."""
 INITIAL_DEMAND_FRACTION: Final = 0.25
 """The part of a limit that a worker assumes as its demand until it has published one."""
-NEGLIGIBLE_DEMAND_FRACTION: Final = 0.002
-"""A demand below this part of a limit is not worth publishing."""
+NEGLIGIBLE_DEMAND_FRACTION: Final = 0.00001
+"""A demand below this part of a limit is not published. It adds up to 10 % on 10,000 workers."""
+NEGLIGIBLE_CHANGE_FRACTION: Final = 0.002
+"""A change by less than this part of a limit is not worth a write, unless it is twofold."""
 
 
 def compute_share(limit: float, own_demand: float, other_demands: Collection[float]) -> float:
@@ -43,6 +45,28 @@ def compute_outsiders_share(
     if unused <= 0:
         return unused / (len(other_demands) + 1)
     return compute_share(unused, own_demand, other_demands)
+
+
+def divide_among(total: float, demands: Sequence[float]) -> list[float]:
+    """Return the max-min fair shares of all workers at once. A negative total is divided equally."""
+    count = len(demands)
+    if total <= 0:
+        return [total / count] * count
+    if (surplus := total - sum(demands)) >= 0:
+        return [demand + surplus / count for demand in demands]
+    left = total
+    for demand in sorted(demands)[:-1]:
+        if demand >= left / count:
+            break
+        left, count = left - demand, count - 1
+    return [min(demand, left / count) for demand in demands]
+
+
+def choose_published_demand(limit: float, published: float, demand: float) -> float:
+    """Return the demand to publish, which is the earlier one if it has hardly changed."""
+    change = abs(demand - published)
+    is_small = change < min(NEGLIGIBLE_CHANGE_FRACTION * limit, demand, published)
+    return published if is_small else demand
 
 
 def estimate_demand(limit: float, wanted_per_second: float, debt: float) -> float:

@@ -11,7 +11,8 @@ from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
 from gateway.s3.errors import ClientDisconnected
 from gateway.s3.message import Principal, ResponseStream, S3Response
-from gateway.tenants.limiter import OUTSIDERS, RateLimiter
+from gateway.tenants.demands import OUTSIDERS
+from gateway.tenants.limiter import RateLimiter
 from gateway.tenants.pacing import PacedStream, WholeBodyStream
 from gateway.tenants.usage import Tenant
 

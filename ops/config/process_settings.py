@@ -75,8 +75,8 @@ NO_ENCRYPTION = EncryptionSettings()
 class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The settings of one process. Fields that its role does not need keep their defaults."""
 
-    role: str  # storage, worker, keeper, admin, console
-    number: int = 0  # the index of a worker
+    role: str  # storage, worker, keeper, admin, console, relay
+    number: int = 0  # the index of a worker or relay
     directory: str = ""
     run: str = ""
     cluster_id: bytes = b""
@@ -100,6 +100,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     root_access_key: str = ""
     root_secret_key: str = ""
     workers: int = 0
+    relays: int = 0
     listen_fd: int = -1
     listen_fds: list[int] = []
     """The S3 sockets of all workers, indexed by worker number."""
@@ -136,6 +137,9 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     def worker_socket(self, number: int) -> str:
         """Return the path of the RPC socket on which a worker reports its metrics."""
         return f"{self.run}/worker-{number}.sock"
+
+    def relay_socket(self, number: int) -> str:
+        return f"{self.run}/relay-{number}.sock"
 
     def handoff_socket(self, number: int) -> str:
         """Return the socket path at which a worker receives connections from other workers."""

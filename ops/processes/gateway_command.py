@@ -1,4 +1,4 @@
-"""`ostraka gateway`: S3 workers and their admin process under a supervisor."""
+"""`ostraka gateway`: S3 workers, their admin process and their relays under a supervisor."""
 
 import math
 import signal
@@ -20,6 +20,7 @@ from ops.processes.supervisor import (
 )
 from ops.processes.systemd import READY, STOPPING, notify
 from ops.store.run_directory import temporary_run_directory
+from placement.metastore.relay.link import count_relays
 
 
 def run_gateway(cluster: ClusterSettings, config: GatewayConfig, leave_seconds: float = 0.0) -> int:
@@ -39,15 +40,24 @@ def run_gateway(cluster: ClusterSettings, config: GatewayConfig, leave_seconds: 
             process_settings(config, "admin", cluster.cluster_key),
             run=run,
             cluster=cluster,
+            relays=count_relays(config.workers, has_database=cluster.database is not None),
         )
         admin = ports.admin.fileno()
-        children = [
+        serving = [
             build_child_for_role(
                 "admin", msgspec.structs.replace(settings, admin_fd=admin), (admin,)
             ),
             *ports.worker_children(settings),
         ]
-        supervisor = Supervisor(children, print_error)
+        relays = [
+            build_child_for_role(
+                f"relay {number}",
+                msgspec.structs.replace(settings, role="relay", number=number),
+                (),
+            )
+            for number in range(settings.relays)
+        ]
+        supervisor = Supervisor([serving[0], *relays, *serving[1:]], print_error)
         try:
             print_status(
                 f"admin {config.local_client_url(ports.admin.getsockname()[1])} (health, metrics)"
@@ -59,7 +69,7 @@ def run_gateway(cluster: ClusterSettings, config: GatewayConfig, leave_seconds: 
             supervisor.run()
             print_status("stopping")
             notify(STOPPING)
-            for child in children:
+            for child in serving:
                 supervisor.send_signal(child.name, signal.SIGUSR1)
             time.sleep(leave_seconds)
             ports.stop_accepting()

@@ -21,7 +21,7 @@ from placement.codec import codec_for
 RoleMain = Callable[[ProcessSettings, asyncio.Event, Callable[[], None]], Awaitable[None]]
 """A role's main function: a `startup.Main` that takes the process's settings first."""
 
-_STOP_ORDER = ("console", "worker", "keeper", "admin", "storage")
+_STOP_ORDER = ("console", "worker", "keeper", "admin", "relay", "storage")
 _ROLES_WITH_REQUEST_LOGS = ("worker", "keeper", "admin")
 _LOADED_ON_FIRST_USE = {
     "worker": ("uvicorn.lifespan.off",),
@@ -57,7 +57,7 @@ def preload_role(role: str) -> None:
     """
     load_role(role)
     build_id()
-    if role != "storage":
+    if role not in ("storage", "relay"):
         codec_for(4, 2)  # loads the erasure coding library, whatever the scheme
     for name in _LOADED_ON_FIRST_USE.get(role, ()):
         with contextlib.suppress(ImportError):  # the libraries may rename their modules
@@ -86,6 +86,10 @@ def load_role(role: str) -> RoleMain:
         from ops.processes.gateway import run_gateway_admin
 
         return run_gateway_admin
+    if role == "relay":
+        from ops.processes.relay.process import run_relay
+
+        return run_relay
     raise ValueError(f"unknown role {role!r}")
 
 

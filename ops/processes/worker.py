@@ -63,7 +63,11 @@ async def run_worker(
     context.stopping = stop
     context.enable_appends = AppendEnabler(clients)
     context.tenants = tenants = TenantControl(
-        clients.metadata.quotas.rate_limits, clients.metastore, clients.clock, clients.randomness
+        clients.metadata.quotas.rate_limits,
+        clients.metastore,
+        clients.clock,
+        clients.randomness,
+        None if clients.relays is None else clients.relays.shared,
     )
     if settings.initial_buckets:
         await create_initial_buckets(settings, clients, context)

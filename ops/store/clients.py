@@ -31,6 +31,7 @@ from placement.membership.movable_records import EtcdOrPostgresMetastore
 from placement.membership.records import ClusterRecord, NodeRecord
 from placement.membership.view import MembershipView
 from placement.metastore.interface import Metastore
+from placement.metastore.relay.link import RelayLinks, connect_relays
 from placement.metastore.remote import EmbeddedMetastore
 from placement.rpc.client import RpcClient
 from placement.rpc.sockets import local_socket_name
@@ -92,6 +93,8 @@ class Clients(msgspec.Struct, kw_only=True):
     keys: KeyRing
     machine: StorageConnection | None = None
     member: ClusterMembership | None = None
+    relays: RelayLinks | None = None
+    """Set in the workers of a gateway that has relays."""
     commits: Callable[[], dict[str, CommitStats]] = dict
     """Returns statistics on the batches that this process sent to etcd. Empty under `serve`."""
     closers: list[Callable[[], Awaitable[None]]] = msgspec.field(default_factory=list)
@@ -134,14 +137,24 @@ class Clients(msgspec.Struct, kw_only=True):
         await self.topology.close()
         for close in self.closers:
             await close()
+        if self.relays is not None:
+            await self.relays.close()
 
 
 async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
     """Connect to the storage process of `serve` or to the cluster, as `settings` specify."""
     if settings.cluster is not None:
         name = f"{settings.role}-{settings.number}"
+        relays = None
+        if settings.relays and settings.role == "worker":
+            reads = settings.relay_socket(settings.number % settings.relays)
+            relays = await connect_relays(settings.relay_socket(0), reads, name)
         return await connect_cluster(
-            settings.cluster, name, buffers=buffers, background=settings.role == KEEPER
+            settings.cluster,
+            name,
+            buffers=buffers,
+            background=settings.role == KEEPER,
+            relays=relays,
         )
     rpc = await RpcClient.connect(
         settings.storage_socket,
@@ -182,6 +195,7 @@ async def connect_cluster(
     buffers: int,
     patient: bool = True,
     background: bool = False,
+    relays: RelayLinks | None = None,
 ) -> Clients:
     """Connect to a cluster as a client that stores no data.
 
@@ -190,13 +204,13 @@ async def connect_cluster(
     wrong or the wait times out.
     """
     # `serve` does not need to import gRPC
-    from ops.store.cluster_settings import node_tls_context
+    from ops.store.cluster_settings import node_tls_context, with_relayed_watches
     from ops.store.database_records import require_no_pending_move
 
     clock, randomness = SystemClock(), SystemRandomness()
     with convert_errors(ConfigError, to=OperationFailed):
         tls = node_tls_context(settings)
-    stores = await join_cluster_stores(settings, clock, randomness, patient=patient)
+    stores = await join_cluster_stores(settings, clock, randomness, patient=patient, relays=relays)
     membership, metastore, record = stores
     if background:
         await _warn_about_etcd_version(membership)
@@ -209,7 +223,7 @@ async def connect_cluster(
             await stores.close()
             raise
         name += DATABASE_ROLE_SUFFIX
-    view = MembershipView(membership, clock)
+    view = MembershipView(with_relayed_watches(membership, relays), clock)
     await wait_for_metadata(view.start, patient=patient)
 
     def on_connect(node: str) -> None:
@@ -252,6 +266,7 @@ async def connect_cluster(
             topology=topology,
             member=ClusterMembership(record, view),
             commits=lambda: _commit_stats(membership),
+            relays=relays,
             closers=[store_clock.close, nodes.close, view.close, stores.close],
         )
     )
@@ -263,14 +278,19 @@ def _one_node_per_host(view: MembershipView, nodes: NodeDirectory) -> list[NodeI
 
 
 async def join_cluster_stores(
-    settings: ClusterSettings, clock: SystemClock, randomness: SystemRandomness, *, patient: bool
+    settings: ClusterSettings,
+    clock: SystemClock,
+    randomness: SystemRandomness,
+    *,
+    patient: bool,
+    relays: RelayLinks | None = None,
 ) -> "ClusterStores":
     """Open etcd and the metadata store, waiting forever if `patient`. Raises OperationFailed."""
     from ops.store.cluster_settings import open_cluster
 
     try:
         async with asyncio.timeout(None if patient else COMMAND_TIMEOUT_SECONDS):
-            return await open_cluster(settings, clock, randomness)
+            return await open_cluster(settings, clock, randomness, relays=relays)
     except TimeoutError:
         raise OperationFailed(
             f"etcd does not respond at {', '.join(settings.etcd)}: check the URLs and that etcd "

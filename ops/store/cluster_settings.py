@@ -18,7 +18,7 @@ from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed, convert_errors
 from ops.store.database_records import ClusterPostgresMetastore, open_database
 from placement.errors import MetastoreDenied, MetastoreUnavailable
-from placement.membership.movable_records import EtcdOrPostgresMetastore
+from placement.membership.movable_records import ClusterMetastore, EtcdOrPostgresMetastore
 from placement.membership.records import (
     CLUSTER,
     ClusterRecord,
@@ -29,6 +29,10 @@ from placement.membership.records import (
     join_cluster,
 )
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
+from placement.metastore.postgres.database import PooledDatabase
+from placement.metastore.relay.link import RelayLinks
+from placement.metastore.relay.reads import RelayedDatabase
+from placement.metastore.relay.watches import RelayedMetastore, WatchSource
 from placement.rpc.client import RpcClient
 from placement.rpc.handshake import KEY_SIZE_BYTES, ClusterKey, TcpEndpoint, parse_address
 from placement.runtime.clock import Clock, Randomness
@@ -170,27 +174,53 @@ class ClusterStores(NamedTuple):
 
 
 async def open_cluster(
-    settings: ClusterSettings, clock: Clock, randomness: Randomness, *, cluster_id: bytes = b""
+    settings: ClusterSettings,
+    clock: Clock,
+    randomness: Randomness,
+    *,
+    cluster_id: bytes = b"",
+    relays: RelayLinks | None = None,
 ) -> ClusterStores:
     """Join the cluster, and return etcd and the metadata store, which may not be reachable yet."""
     etcd, record = await join_etcd(settings, clock, randomness, cluster_id=cluster_id)
-    return ClusterStores(etcd, open_metadata_store(etcd, settings, clock, randomness), record)
+    return ClusterStores(
+        etcd, open_metadata_store(etcd, settings, clock, randomness, relays), record
+    )
 
 
 def open_metadata_store(
-    etcd: EtcdMetastore, settings: ClusterSettings, clock: Clock, randomness: Randomness
+    etcd: EtcdMetastore,
+    settings: ClusterSettings,
+    clock: Clock,
+    randomness: Randomness,
+    relays: RelayLinks | None = None,
 ) -> EtcdOrPostgresMetastore:
     """Open the cluster's metadata store, in etcd or PostgreSQL. Close it before `etcd`."""
+    watched_etcd = with_relayed_watches(etcd, relays)
 
     def dial(writer: NodeRecord) -> RpcClient:
         endpoint = node_endpoint(writer, settings.cluster_key, node_tls_context(settings))
         return RpcClient.dial(endpoint, name="records", randomness=randomness)
 
-    def connect() -> ClusterPostgresMetastore:
-        database = None if settings.database is None else open_database(settings.database)
-        return ClusterPostgresMetastore(etcd, database, dial, clock)
+    def connect() -> ClusterMetastore:
+        database: PooledDatabase | None = None
+        if settings.database is not None and relays is None:
+            database = open_database(settings.database)
+        elif settings.database is not None and relays is not None:
+            database = RelayedDatabase(relays.reads, open_database(settings.database, 1))
+        store = ClusterPostgresMetastore(watched_etcd, database, dial, clock)
+        return with_relayed_watches(store, relays, WatchSource.DATABASE)
 
-    return EtcdOrPostgresMetastore(etcd, connect, clock)
+    return EtcdOrPostgresMetastore(watched_etcd, connect, clock)
+
+
+def with_relayed_watches(
+    store: ClusterMetastore, relays: RelayLinks | None, source: WatchSource = WatchSource.ETCD
+) -> ClusterMetastore:
+    """Return the store, with its watches going through the gateway's relay if there is one."""
+    if relays is None:
+        return store
+    return RelayedMetastore(store, relays.shared, source, private=(keys.PENDING_CHANGES,))
 
 
 @asynccontextmanager

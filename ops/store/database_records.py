@@ -11,6 +11,7 @@ from placement.membership.records import WRITER_ADDRESS_KEY, NodeRecord, decode
 from placement.metastore.interface import KeyValue, Metastore, Range
 from placement.metastore.pages import has_keys
 from placement.metastore.postgres.address import DatabaseAddress
+from placement.metastore.postgres.database import READ_CONNECTIONS, PooledDatabase
 from placement.metastore.postgres.store import PostgresMetastore
 from placement.rpc.client import RpcClient
 from placement.runtime.clock import Clock
@@ -28,7 +29,7 @@ class ClusterPostgresMetastore(PostgresMetastore):
     def __init__(
         self,
         membership: Metastore,
-        database: "PostgresDatabase | None",
+        database: PooledDatabase | None,
         dial: Callable[[NodeRecord], RpcClient],
         clock: Clock,
     ) -> None:
@@ -73,10 +74,12 @@ class ClusterPostgresMetastore(PostgresMetastore):
                 await previous.close()
 
 
-def open_database(address: DatabaseAddress) -> "PostgresDatabase":
+def open_database(
+    address: DatabaseAddress, connections: int = READ_CONNECTIONS
+) -> "PostgresDatabase":
     from placement.metastore.postgres.server import PostgresDatabase  # asyncpg is optional
 
-    return PostgresDatabase(address)
+    return PostgresDatabase(address, connections)
 
 
 async def has_buckets(metastore: Metastore) -> bool:

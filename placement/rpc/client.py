@@ -117,6 +117,8 @@ class RpcClient:
         self._reconnecting: asyncio.Task[None] | None = None
         self._pinging: asyncio.TimerHandle | None = None
         self._silent_seconds = 0.0
+        self.local_silence_seconds_max: float | None = None
+        """Set this before connecting to have a peer on a Unix socket pinged too."""
         self._last_failure = ""
 
     @classmethod
@@ -315,7 +317,7 @@ class RpcClient:
             require_expected_node(hello, self._target.node)
         self._protocol = protocol
         opening.set_result(None)
-        if isinstance(self._target, TcpEndpoint):
+        if isinstance(self._target, TcpEndpoint) or self.local_silence_seconds_max:
             self._silent_seconds = 0.0
             self._stop_pinging()
             self._pinging = self._loop.call_later(PING_INTERVAL_SECONDS, self._ping, protocol)
@@ -347,7 +349,7 @@ class RpcClient:
             protocol.received_data, self._silent_seconds = False, 0.0
         else:
             self._silent_seconds += PING_INTERVAL_SECONDS
-        if self._silent_seconds > SILENCE_SECONDS_MAX:
+        if self._silent_seconds > (self.local_silence_seconds_max or SILENCE_SECONDS_MAX):
             protocol.abort(PeerUnavailable(f"the peer was silent for {self._silent_seconds:.0f} s"))
             return
         if self._silent_seconds >= SILENT_CHECKS_BEFORE_PING * PING_INTERVAL_SECONDS:

@@ -28,6 +28,8 @@ class RateLimitRecord(Record, frozen=True, kw_only=True):
 class DemandRecord(Record, frozen=True, kw_only=True):
     """One gateway worker's current demand. The record is leased, and absent while it is idle.
 
+    A gateway with a relay publishes one record, with the sums of all its workers.
+
     The two dictionaries hold the rates that the worker would use, by subject. `flooding` lists the
     tenants that have many requests at once in this worker. `has_light_tenant` is set while a flood
     is known anywhere and this worker also serves another tenant.

@@ -119,7 +119,7 @@ class ConnectionPool:
                 yield connection
                 is_reusable = True
             except MetastoreUnavailable:
-                self._reset()
+                self.reset()
                 raise
             finally:
                 if is_reusable and connection in self._current:
@@ -140,15 +140,16 @@ class ConnectionPool:
     def reconnect(self) -> None:
         """Drop the connections and find the primary server again, unless that was just done."""
         if asyncio.get_running_loop().time() - self._reset_at >= _RECONNECT_SECONDS_MIN:
-            self._reset()
+            self.reset()
 
     def close(self) -> None:
         self._is_closed = True
         for connection in self._current:
             connection.close()
-        self._reset()
+        self.reset()
 
-    def _reset(self) -> None:
+    def reset(self) -> None:
+        """Close the idle connections now, and the others when they are released."""
         self._reset_at = asyncio.get_running_loop().time()
         self._primary = None
         self._current.clear()

@@ -14,6 +14,8 @@ from placement.metastore.transactions import EVERYTHING_AFTER
 
 KEY_SIZE_BYTES_MAX = 2600
 """The longest key that fits into a PostgreSQL index. Metadata keys have up to about 2,100 bytes."""
+READ_CONNECTIONS = 4
+"""The most connections with which one process reads, unless it has a relay."""
 _AFTER_ALL_KEYS = b"\xff" * (KEY_SIZE_BYTES_MAX + 1)
 
 
@@ -100,10 +102,28 @@ class LogPage(NamedTuple):
     changes: Sequence[bytes]
 
 
-class Database(Protocol):
-    """The primary server of a database. Every method may raise `MetastoreUnavailable`."""
+class ReadableDatabase(Protocol):
+    """What readers need of a database's primary server. `read` may raise `MetastoreUnavailable`."""
 
     async def read(self, query: Query) -> Snapshot: ...
+
+    def reconnect(self) -> None:
+        """Find the primary server again before the next statement."""
+        ...
+
+
+class PooledDatabase(ReadableDatabase, Protocol):
+    """A database whose connections are opened when they are needed."""
+
+    def disconnect(self) -> None:
+        """Close the connections as soon as they are idle."""
+        ...
+
+    def close(self) -> None: ...
+
+
+class Database(ReadableDatabase, Protocol):
+    """The primary server of a database. Every method may raise `MetastoreUnavailable`."""
 
     async def read_for_batch(self, query: Query) -> tuple[Snapshot, ServerSettings]:
         """Run a query on the writer's own connections, so that other reads cannot delay it."""
@@ -131,10 +151,6 @@ class Database(Protocol):
 
     async def prune_log(self, kept_seconds: float) -> None:
         """Delete a batch of the commit log's rows that are older than `kept_seconds`."""
-        ...
-
-    def reconnect(self) -> None:
-        """Find the primary server again before the next statement."""
         ...
 
 

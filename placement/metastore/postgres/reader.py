@@ -15,18 +15,18 @@ from placement.errors import MetastoreUnavailable, RequestTooLarge
 from placement.metastore.coalesce import RequestCoalescer
 from placement.metastore.interface import OPERATIONS_MAX, KeyValue, Range, RangeResult
 from placement.metastore.postgres.database import (
-    Database,
     LogHead,
     Query,
+    ReadableDatabase,
     Scan,
     Snapshot,
     range_bounds,
 )
 
 TRUSTED_AGE_SECONDS = 3.0
-_ROWS_PER_STATEMENT = 2048
+ROWS_PER_STATEMENT = 2048
 """Concurrent reads share a statement until they may return this many rows."""
-_STATEMENTS_IN_FLIGHT = 2
+STATEMENTS_IN_FLIGHT = 2
 """The most concurrent SQL statements for key lookups, and separately for range reads."""
 
 
@@ -56,13 +56,13 @@ class _QueuedRead:
 class DatabaseReader:
     """Reads current keys and ranges from PostgreSQL. Concurrent reads share a statement."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: ReadableDatabase) -> None:
         self._database = database
         self._lookups = RequestCoalescer(
-            _take_read_batch, self._read_keys, in_flight_max=_STATEMENTS_IN_FLIGHT
+            _take_read_batch, self._read_keys, in_flight_max=STATEMENTS_IN_FLIGHT
         )
         self._ranges = RequestCoalescer(
-            _take_read_batch, self._read_ranges, in_flight_max=_STATEMENTS_IN_FLIGHT
+            _take_read_batch, self._read_ranges, in_flight_max=STATEMENTS_IN_FLIGHT
         )
 
     def get_many(self, keys: Sequence[bytes]) -> "asyncio.Future[tuple[KeyValue | None, ...]]":
@@ -122,13 +122,13 @@ def _require_within_limit(requests: Sequence[object]) -> None:
 def _max_rows_returned(request: Range) -> int:
     if request.range_end is None:
         return 1
-    return request.limit if request.limit and not request.count_only else _ROWS_PER_STATEMENT
+    return request.limit if request.limit and not request.count_only else ROWS_PER_STATEMENT
 
 
 def _take_read_batch(waiting: deque[_QueuedRead]) -> list[_QueuedRead]:
     taken = [waiting.popleft()]
     rows = taken[0].rows
-    while waiting and rows + waiting[0].rows <= _ROWS_PER_STATEMENT:
+    while waiting and rows + waiting[0].rows <= ROWS_PER_STATEMENT:
         taken.append(waiting.popleft())
         rows += taken[-1].rows
     return taken

@@ -14,7 +14,7 @@ from placement.metastore.postgres.connections import (
     ConnectionPool,
     WaitingForLock,
 )
-from placement.metastore.postgres.database import Commit, LogPage, Query, Snapshot
+from placement.metastore.postgres.database import READ_CONNECTIONS, Commit, LogPage, Query, Snapshot
 from placement.metastore.postgres.safety import ServerSettings
 from placement.metastore.postgres.schema import migrate_schema
 from placement.metastore.postgres.statements import (
@@ -27,7 +27,6 @@ from placement.metastore.postgres.statements import (
 from placement.metastore.postgres.statistics import READ_STATISTICS, DatabaseStatistics
 from placement.runtime.supervised_tasks import gather_all
 
-_POOL_SIZE = 4
 _WRITER_CONNECTIONS = 8
 _COUNT_QUERY_TIMEOUT_SECONDS = 60.0
 _COLD_SECONDS_PER_KEY = 50e-6
@@ -65,9 +64,9 @@ _PRUNE_LOG = """
 class PostgresDatabase:
     """Implements `Database` on the primary among an address's servers. It connects on demand."""
 
-    def __init__(self, address: DatabaseAddress) -> None:
+    def __init__(self, address: DatabaseAddress, connections: int = READ_CONNECTIONS) -> None:
         self.address = address
-        self._pool = ConnectionPool(address, _POOL_SIZE)
+        self._pool = ConnectionPool(address, connections)
         self._writer_pool = ConnectionPool(address, _WRITER_CONNECTIONS)
         self._seconds_per_key = 0.0
         """The estimated time per key of the writer's lookups. It rises slowly and falls at once,
@@ -168,6 +167,9 @@ class PostgresDatabase:
     def reconnect(self) -> None:
         self._pool.reconnect()
         self._writer_pool.reconnect()
+
+    def disconnect(self) -> None:
+        self._pool.reset()
 
     async def _read_in_parts(self, query: Query, count: int) -> tuple[Sequence[Any], Snapshot]:
         parts = [Query(keys=query.keys[index::count]) for index in range(1, count)]

@@ -5,7 +5,7 @@ from typing import TypeVar
 
 from placement.errors import MetastoreDenied, MetastoreFull, MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import KeyValue, Range, RangeResult, Txn, TxnResult
-from placement.metastore.postgres.database import Database
+from placement.metastore.postgres.database import ReadableDatabase
 from placement.metastore.postgres.reader import DatabaseReader
 from placement.metastore.remote import RemoteMetastore
 from placement.rpc.client import RpcClient
@@ -28,7 +28,7 @@ class PostgresMetastore(RemoteMetastore):
     RPC clients.
     """
 
-    def __init__(self, database: Database | None, clock: Clock) -> None:
+    def __init__(self, database: ReadableDatabase | None, clock: Clock) -> None:
         super().__init__()
         self._reader = None if database is None else DatabaseReader(database)
         self._clock = clock

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -14,9 +15,12 @@ from gateway.metadata.records import decode
 from gateway.metadata.settings.rate_limits import DemandRecord, RateLimitRecord
 from gateway.metadata.snapshots import drop_excluded_keys
 from gateway.s3.message import Principal
+from gateway.tenants import demands as other_demands
 from gateway.tenants.allowances import WAITING_BODIES_MAX
-from gateway.tenants.shares import compute_share
+from gateway.tenants.shares import compute_share, divide_among
 from gateway.tenants.throttle import RequestThrottle
+from placement.metastore import recent_revisions
+from placement.metastore.interface import Put, Txn
 from tests.support.doubles.tenant_workers import ACCOUNT, Workers, run_workers, user
 
 ALICE, BOB = user("alice"), user("bob")
@@ -63,6 +67,7 @@ def test_shares_add_up_to_the_limit(limit: int, demands: list[float]) -> None:
         for index, own in enumerate(demands)
     ]
     assert sum(shares) == pytest.approx(limit)
+    assert divide_among(limit, demands) == pytest.approx(shares)
     for share, demand in zip(shares, demands, strict=True):
         assert share >= min(demand, limit / len(demands)) - 1e-6
 
@@ -90,6 +95,43 @@ def test_request_limit_holds_across_workers(
         assert workers.metastore.writes <= len(offered) * (seconds + 3)
 
     run_workers(len(offered), scenario)
+
+
+def test_many_workers_publish_small_demands_and_compute_shares_once_per_second(monkeypatch):
+    """The demands are those of 1,600 workers that together send 2.5 times the limit."""
+    compute = Mock(wraps=compute_share)
+    monkeypatch.setattr(other_demands, "compute_share", compute)
+
+    async def scenario(workers: Workers) -> None:
+        await workers.set_limit("user", "alice", requests_per_second=10_000)
+        await send(workers, [0], 16, 2)
+        (own,) = workers.quotas[0].rate_limits.encoded_demands.values()
+
+        async def publish_others() -> None:
+            for number in range(2 * 1599):
+                key = keys.WORKER_DEMANDS + b"%d" % (number % 1599)
+                await workers.metastore.txn(Txn((), (Put(key, own),)))
+
+        await asyncio.gather(publish_others(), send(workers, [0], 16, 33))
+        compute.reset_mock()
+        _, rate = await asyncio.gather(publish_others(), send(workers, [0], 16, 32))
+        assert 1600 * rate == pytest.approx(10_000, rel=0.2)
+        assert compute.call_count <= 3 * 32
+
+    run_workers(1, scenario)
+
+
+def test_refused_watch_does_not_reload_the_limits_twice_a_second(monkeypatch):
+    async def scenario(workers: Workers) -> None:
+        mirror = workers.quotas[0].mirror
+        await mirror.close()
+        monkeypatch.setattr(recent_revisions, "WATCHES_MAX", 0)
+        monkeypatch.setattr(mirror, "load", load := Mock(wraps=mirror.load))
+        mirror.start()
+        await asyncio.sleep(120)
+        assert 10 <= load.call_count <= 30
+
+    run_workers(1, scenario)
 
 
 def test_client_below_its_limit_is_never_rejected() -> None:

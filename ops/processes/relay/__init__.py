@@ -1,0 +1,1 @@
+"""The relays of a large gateway, which its workers share (decision 0101)."""
