@@ -201,7 +201,7 @@ def keeper(
     audit_authorization_file: AuditAuthorizationFile = None,
 ) -> None:
     """Run a cluster's background jobs, in the foreground. Run at least two keepers. They share
-    repair, and each other job has one leader.
+    repair and garbage collection, and spread the other jobs.
 
     A keeper serves the admin API and writes objects (S3 Inventory reports), so give it the same
     options for TLS, the audit log and encryption as the gateways. With --metadata, it also runs a

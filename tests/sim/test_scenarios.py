@@ -10,6 +10,7 @@ pytestmark = [pytest.mark.faults, pytest.mark.timeout(TIMEOUT_SECONDS)]
 
 POWER_FAILURE = "power_fails_after_a_write"
 GARBAGE_BACKLOG = "overwrites_outpace_garbage_collection"
+BLOCKED_JOBS = "jobs_are_blocked"
 SLOW_HARDWARE = [
     name for name, one in SCENARIOS.items() if one.script.__module__ == speeds.__name__
 ]
@@ -21,7 +22,8 @@ def check_scenario(worker: Worker, name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "name", sorted(SCENARIOS.keys() - {POWER_FAILURE, GARBAGE_BACKLOG, *SLOW_HARDWARE})
+    "name",
+    sorted(SCENARIOS.keys() - {POWER_FAILURE, GARBAGE_BACKLOG, BLOCKED_JOBS, *SLOW_HARDWARE}),
 )
 def test_scenario_passes(worker: Worker, name: str) -> None:
     check_scenario(worker, name)
@@ -33,6 +35,10 @@ def test_acknowledged_writes_survive_a_power_failure_of_all_hosts(worker: Worker
 
 def test_overwrites_are_limited_while_garbage_collection_is_behind(worker: Worker) -> None:
     check_scenario(worker, GARBAGE_BACKLOG)
+
+
+def test_stalled_jobs_are_reported_and_blocked_garbage_is_counted(worker: Worker) -> None:
+    check_scenario(worker, BLOCKED_JOBS)
 
 
 @pytest.mark.parametrize("name", SLOW_HARDWARE)

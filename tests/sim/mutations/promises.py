@@ -313,6 +313,17 @@ PROMISES = (
     Promise("a read of an expired time fails", ("reads_ignore_expiry",)),
     Promise("expired history frees its space", ("expiry_releases_no_blobs",)),
     Promise("a rewind keeps concurrent writes", ("rewinds_replace_newer_writes",)),
+    # Background jobs (ops/decisions/0096-one-framework-for-jobs.md)
+    Promise(
+        "no job runs under a keeper of an earlier release and under a new one at once",
+        ("shares_ignore_earlier_releases",),
+    ),
+    Promise("the jobs are spread over the keepers", ("keepers_hand_nothing_over",)),
+    Promise("a job that makes no progress is a health problem", ("stalls_go_unnoticed",)),
+    Promise(
+        "a keeper stops a job before it resigns, and never resumes that term",
+        exemption="tests/unit/ops/keeper/framework/test_elections.py checks both",
+    ),
     # Quotas (ops/decisions/0024-quotas.md)
     Promise(
         "a quota is exceeded by at most what other processes wrote since usage was last published",

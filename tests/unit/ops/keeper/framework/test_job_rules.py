@@ -1,6 +1,9 @@
 """The framework applies what a job declares: deletion, giving way and a saved position."""
 
 import asyncio
+import math
+from types import SimpleNamespace
+from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
@@ -8,8 +11,10 @@ import pytest
 from gateway.metadata.records import CurrentMapEpochRecord as Position
 from ops.keeper.framework.job import Job, StepResult
 from ops.keeper.framework.position import SavedPosition
+from ops.keeper.framework.roster import KeeperReport
 from ops.keeper.framework.share import Share
 from ops.keeper.framework.steps import SAVE_INTERVAL_SECONDS, JobSteps, StoreConditions
+from ops.keeper.jobs import BackgroundJobs
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import Put, Txn
 from tests.support.doubles.memory_metastore import MemoryMetastore
@@ -77,3 +82,23 @@ def test_shares_cover_every_key_once() -> None:
     for share.ranges in (range(21), range(21, 42), range(42, 64)):
         spans.append(share.key_span(b"g/"))
     assert spans == [(b"g/", b"g/\x54"), (b"g/\x54", b"g/\xa8"), (b"g/\xa8", b"g0")]
+
+
+def test_only_a_rebuild_that_advances_makes_other_jobs_give_way() -> None:
+    clock, reports = TestClock(), list[KeeperReport]()
+    jobs: Any = SimpleNamespace(
+        repair=SimpleNamespace(totals=reports.pop),
+        _clients=SimpleNamespace(clock=clock),
+        _rebuilt_shards=0,
+        _rebuilt_at=-math.inf,
+    )
+    for seconds, report, is_rebuilding in (
+        (0, KeeperReport(moved=9, partitions_left=5), False),
+        (5, KeeperReport(rebuilt=1, partitions_left=5), True),
+        (50, KeeperReport(rebuilt=1, partitions_left=5), True),
+        (50, KeeperReport(rebuilt=1, partitions_left=5), False),
+        (5, KeeperReport(rebuilt=7, partitions_left=0), False),
+    ):
+        clock.seconds += seconds
+        reports.append(report)
+        assert BackgroundJobs._is_rebuilding(jobs) == is_rebuilding, report
