@@ -5,7 +5,8 @@ shards. Ages are measured on this process's monotonic clock, from when it first 
 claimed entry makes a late commit fail, and records which commit ended the group. It is therefore
 kept until all write windows that were open at its creation have closed
 (`gateway.metadata.transactions.write_windows`). Groups that a client is still reading are kept
-(`gateway.metadata.objects.read_leases`), and so are groups with more than m drives offline.
+(`gateway.metadata.objects.read_leases`), and so are groups with more than m drives offline. If
+fewer are offline, the entry is kept for a while, and their shards are deleted when they return.
 
 Each keeper collects a share of the queue. Two keepers may safely collect the same entry, because
 each waits its own grace period, and all writes compare the entry's revision.
@@ -21,6 +22,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.multipart.uploads import delete_part_records, remaining_parts
 from gateway.metadata.records import BlobRef, GarbageRecord, RecordError, decode
@@ -29,17 +31,20 @@ from gateway.objects.errors import ObjectsError
 from gateway.objects.manifest import decode_parts
 from gateway.objects.store import ObjectStore
 from ops.keeper.batches import BATCH_TXNS, chunks, commit_all, commit_batch, run_concurrently
-from ops.keeper.framework.share import Share
+from ops.keeper.framework.share import ALL_RANGES, Share
 from ops.keeper.gc.garbage_counts import GarbageCounts
 from ops.keeper.gc.garbage_shards import (
     ShardPlacementSource,
+    WideSearch,
     delete_blobs,
     has_too_many_offline,
     offline_drives_in_use,
+    prefers_any_of,
 )
 from ops.keeper.gc.write_windows import WriteWindowTracker
 from ops.keeper.tolerant_reads import try_decode
 from placement.errors import MetastoreFull, MetastoreUnavailable
+from placement.ids import DriveId
 from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
@@ -57,6 +62,8 @@ GRACE_SECONDS = 30.0
 """The wait before deletion, which lets a gateway that has read a record open its shards."""
 RETENTION_SECONDS = 90.0
 """How long a queue entry is kept at least, to reject late commits from older gateways."""
+DRIVE_WAIT_SECONDS = 900.0
+"""How long an offline drive is waited for. If it returns later, the sweep deletes its garbage."""
 PAGE_ENTRIES = 500
 PASS_ENTRIES_PER_SECOND = 200
 UNPACED_ENTRIES_MAX = 600
@@ -72,6 +79,8 @@ STEP_ENTRIES_PER_TXN_IN_FLIGHT = 1024
 PART_LISTS_AT_ONCE = 32
 """The number of multipart objects whose parts are listed concurrently. Each has up to 10,000."""
 
+_NO_DRIVES: frozenset[DriveId] = frozenset()
+
 log = logging.getLogger("ostraka.keeper.garbage")
 
 
@@ -86,6 +95,8 @@ class GarbageEntryState(msgspec.Struct):
     last_pass: int = 0
     """The number of the last pass that found the entry in the queue."""
     done: bool = False
+    awaited_drives: frozenset[DriveId] = _NO_DRIVES
+    """The offline drives that may still hold shards of an entry that is `done`."""
 
 
 class GarbageTotals(NamedTuple):
@@ -127,6 +138,9 @@ class GarbageCollector:
         self._position = self._span[0]
         self._read_bytes_in_pass = 0
         self._next_pass_at = 0.0
+        self._offline_since: dict[DriveId, float] = {}
+        self._awaited: frozenset[DriveId] = frozenset()
+        """The drives that went offline within the last `DRIVE_WAIT_SECONDS`."""
         self.counts = GarbageCounts(metastore, self.share)
         self.read_bytes = 0
         """The size of deleted objects that are kept because a client is still reading them."""
@@ -170,6 +184,7 @@ class GarbageCollector:
             if self._clock.monotonic() < self._next_pass_at:
                 return False
             self._next_pass_at = self._clock.monotonic() + _pass_seconds(len(self._seen))
+        self._note_offline_drives()
         await self._windows.read()
         due, expired, has_more = await self._read_queue()
         due = await self._exclude_groups_being_read(due)
@@ -189,6 +204,16 @@ class GarbageCollector:
             self._seen = {key: entry for key, entry in self._seen.items() if start <= key < end}
             self._done = sum(entry.done for entry in self._seen.values())
 
+    def _note_offline_drives(self) -> None:
+        now = self._clock.monotonic()
+        offline = () if self._topology is None else offline_drives_in_use(self._topology)
+        self._offline_since = {drive: self._offline_since.get(drive, now) for drive in offline}
+        self._awaited = frozenset(
+            drive
+            for drive, since in self._offline_since.items()
+            if now - since < DRIVE_WAIT_SECONDS
+        )
+
     async def _read_queue(self) -> tuple[list[QueueEntry], list[QueueEntry], bool]:
         """Read pages of the garbage queue until there are enough entries for one batch of work.
 
@@ -205,6 +230,9 @@ class GarbageCollector:
                 age = now - entry.first_seen
                 if not entry.done:
                     if age >= GRACE_SECONDS:
+                        due.append((kv, entry))
+                elif entry.awaited_drives:
+                    if self._awaited.isdisjoint(entry.awaited_drives):
                         due.append((kv, entry))
                 elif age >= RETENTION_SECONDS and self._windows.are_windows_closed_since(
                     kv.mod_revision
@@ -264,16 +292,21 @@ class GarbageCollector:
             await self._run_in_batches(lambda batch: self._claim_for_deletion(batch, claimed), due)
         except Exception as error:
             failed = error  # the other claims are still valid
-        deleted = await self._delete(claimed)
-        for entry, _ in deleted:
-            self._mark_collected(entry)
+        by_search: dict[WideSearch, list[Claim]] = {}
+        for each in claimed:
+            by_search.setdefault(_wide_search_for(*each), []).append(each)
+        before = self.deleted
+        for search, some in by_search.items():
+            for entry, awaited in await self._delete(some, search):
+                self.deleted += not entry.done
+                self._mark_collected(entry)
+                entry.awaited_drives = awaited
         for entry, _ in claimed:
             if not entry.done:
                 entry.first_seen = self._clock.monotonic()  # try again after another grace period
-        self.deleted += len(deleted)
         if failed is not None:
             raise failed
-        return bool(deleted)
+        return self.deleted > before
 
     async def _claim_for_deletion(self, batch: Sequence[QueueEntry], claimed: list[Claim]) -> None:
         """Block further use of these garbage entries' blobs, and add the successes to `claimed`."""
@@ -348,18 +381,37 @@ class GarbageCollector:
         self._mark_collected(entry)
 
     def _mark_collected(self, entry: GarbageEntryState) -> None:
-        entry.done = True
-        self._done += 1
+        self._done += not entry.done
+        entry.done, entry.awaited_drives = True, _NO_DRIVES
 
-    async def _delete(self, claimed: Sequence[Claim]) -> list[Claim]:
-        """Delete the blobs of the entries that have enough drives online, and return those entries.
+    def _drives_to_await(
+        self, entry: GarbageEntryState, blobs: Sequence[BlobRef]
+    ) -> frozenset[DriveId]:
+        """Return the offline drives for which to keep an entry. It waits only once, and only while
+        the retained entries of all keepers stay below the backlog at which writes slow down.
+        """
+        if entry.done or not self._awaited or self._topology is None:
+            return _NO_DRIVES
+        share = len(self.share.ranges) / len(ALL_RANGES)
+        if self._done >= share * garbage_backlog.ENTRIES_BEFORE_SLOWDOWN:
+            return _NO_DRIVES
+        topology, awaited = self._topology, self._awaited
+        is_affected = any(prefers_any_of(ref, topology, awaited) for ref in blobs)
+        return awaited if is_affected else _NO_DRIVES
+
+    async def _delete(
+        self, claimed: Sequence[Claim], search: WideSearch
+    ) -> list[tuple[GarbageEntryState, frozenset[DriveId]]]:
+        """Delete the blobs of the entries that have enough drives online. Return those entries,
+        each with the offline drives that it must wait for.
 
         Part tables and part records go last, so that deletion can restart after a crash.
         """
         topology = self._topology
         offline = frozenset() if topology is None else offline_drives_in_use(topology)
-        deleted: list[Claim] = []
+        deleted: list[tuple[GarbageEntryState, frozenset[DriveId]]] = []
         refs: list[BlobRef] = []
+        part_tables: list[BlobRef] = []
         uploads_with_parts: list[bytes] = []
 
         def must_wait(blobs: Sequence[BlobRef]) -> bool:
@@ -377,8 +429,11 @@ class GarbageCollector:
                 pages = remaining_parts(self._metastore, record.group)
                 parts = [part.data async for page in pages for part in page]
             if not must_wait(blobs + parts):
-                deleted.append((entry, record))
+                tables = [] if record.manifest is None else [record.manifest]
+                deleted.append((entry, awaited := self._drives_to_await(entry, blobs + tables)))
                 refs.extend(blobs + parts)
+                if not awaited:  # else the table must name the parts once more
+                    part_tables.extend(tables)
                 if parts:
                     uploads_with_parts.append(record.group)
 
@@ -391,19 +446,17 @@ class GarbageCollector:
         for some in chunks(multipart, PART_LISTS_AT_ONCE):
             await gather_all(add_blobs(*each) for each in some)
             if len(refs) >= STEP_ENTRIES_MAX:
-                await self._delete_blobs(refs)
+                await self._delete_blobs(refs, search)
                 refs.clear()
-        await self._delete_blobs(refs)
-        await self._delete_blobs(
-            [each.manifest for _, each in deleted if each.manifest is not None]
-        )
+        await self._delete_blobs(refs, search)
+        await self._delete_blobs(part_tables, WideSearch.ALWAYS)
         for uploads in chunks(uploads_with_parts, PART_LISTS_AT_ONCE):
             await gather_all(delete_part_records(self._metastore, each) for each in uploads)
         return deleted
 
-    async def _delete_blobs(self, refs: Sequence[BlobRef]) -> None:
+    async def _delete_blobs(self, refs: Sequence[BlobRef], search: WideSearch) -> None:
         for some in chunks(refs, STEP_ENTRIES_MAX):
-            await delete_blobs(self._nodes, some, self._topology)
+            await delete_blobs(self._nodes, some, self._topology, search)
 
     async def _read_part_table(self, manifest: BlobRef) -> list[BlobRef]:
         try:
@@ -428,6 +481,13 @@ class GarbageCollector:
             del self._seen[kv.key]
         self._done -= len(batch)
         self._dropped += len(batch)
+
+
+def _wide_search_for(entry: GarbageEntryState, record: GarbageRecord) -> WideSearch:
+    """`record` is the entry as it was read, before any claim of this step."""
+    if entry.done:
+        return WideSearch.NEVER
+    return WideSearch.IF_ANY_SHARD_IS_LEFT if record.claimed else WideSearch.ALWAYS
 
 
 def _pass_seconds(entries: int) -> float:

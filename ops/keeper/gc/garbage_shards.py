@@ -10,6 +10,7 @@ elsewhere.
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from enum import Enum, auto
 from itertools import islice
 from typing import Protocol, TypeVar
 
@@ -35,6 +36,15 @@ FoundShards = dict[BlobId, set[tuple[str, DriveId, int]]]
 """The node, drive and index of the shards of each blob."""
 
 
+class WideSearch(Enum):
+    """When all drives are searched for a blob that is not complete on its likely drives."""
+
+    ALWAYS = auto()
+    IF_ANY_SHARD_IS_LEFT = auto()
+    """For blobs that another keeper may have deleted already."""
+    NEVER = auto()
+
+
 class ShardPlacementSource(Protocol):
     """The part of `Topology` that tells where shards are placed."""
 
@@ -55,6 +65,15 @@ def offline_drives_in_use(topology: ShardPlacementSource) -> frozenset[DriveId]:
     return topology.offline - out
 
 
+def prefers_any_of(
+    ref: BlobRef, topology: ShardPlacementSource, drives: frozenset[DriveId]
+) -> bool:
+    """Return whether one of the `drives` is a preferred drive of a blob, under any map in use."""
+    width = ref.k + ref.m
+    orders = topology.candidate_drives_per_map(BlobId(ref.blob), width)
+    return any(drive.drive_id in drives for order in orders for drive in islice(order, width))
+
+
 def has_too_many_offline(
     ref: BlobRef, topology: ShardPlacementSource, offline: frozenset[DriveId]
 ) -> bool:
@@ -73,6 +92,7 @@ async def delete_blobs(
     nodes: Mapping[str, NodeInterface],
     refs: Sequence[BlobRef],
     topology: ShardPlacementSource | None = None,
+    search: WideSearch = WideSearch.ALWAYS,
 ) -> int:
     """Delete the shards of the blobs and return their number. Raises PeerUnavailable.
 
@@ -80,7 +100,9 @@ async def delete_blobs(
     """
     nodes = dict(nodes)
     widths = dict(sorted((BlobId(ref.blob), ref.k + ref.m) for ref in refs))
-    found = {} if topology is None else await _find_on_likely_drives(nodes, widths, topology)
+    found = (
+        {} if topology is None else await _find_on_likely_drives(nodes, widths, topology, search)
+    )
     found |= await _find_on_all_drives(nodes, [blob for blob in widths if blob not in found])
     shards: dict[str, list[tuple[DriveId, ShardId]]] = {}
     for blob, holders in found.items():
@@ -95,9 +117,15 @@ async def delete_blobs(
 
 
 async def _find_on_likely_drives(
-    nodes: Mapping[str, NodeInterface], widths: Mapping[BlobId, int], topology: ShardPlacementSource
+    nodes: Mapping[str, NodeInterface],
+    widths: Mapping[BlobId, int],
+    topology: ShardPlacementSource,
+    search: WideSearch,
 ) -> FoundShards:
-    """Find the blobs whose shards are all on their expected drives, with none on a spare drive."""
+    """Find the blobs that need no search of all drives.
+
+    Normally, their shards are all on their expected drives, with none on a spare drive.
+    """
     lookups: dict[str, list[tuple[DriveId, BlobId]]] = {}
     expected: dict[BlobId, dict[DriveId, str]] = {}
     offline = topology.offline
@@ -130,11 +158,16 @@ async def _find_on_likely_drives(
             found[blob].update((name, drive, index) for drive, index in holders)
 
     await _call_nodes(lookups, query_node, LOOKUPS_PER_CALL, drives_per_call=1)
+    if search is WideSearch.NEVER:
+        return found
     return {
         blob: holders
         for blob, holders in found.items()
-        if {index for _, _, index in holders} == set(range(widths[blob]))
-        and all(drive in expected[blob] for _, drive, _ in holders)
+        if (not holders and search is WideSearch.IF_ANY_SHARD_IS_LEFT)
+        or (
+            {index for _, _, index in holders} == set(range(widths[blob]))
+            and all(drive in expected[blob] for _, drive, _ in holders)
+        )
     }
 
 

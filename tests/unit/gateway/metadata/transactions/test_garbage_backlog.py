@@ -208,7 +208,7 @@ async def test_failed_claim_does_not_block_collection_of_other_entries() -> None
     harness = await create_harness()
     deleted: list[BlobRef] = []
 
-    async def delete_blobs(nodes: object, refs: list[BlobRef], topology: object) -> int:
+    async def delete_blobs(nodes: object, refs: list[BlobRef], *how: object) -> int:
         deleted.extend(refs)
         return len(refs)
 

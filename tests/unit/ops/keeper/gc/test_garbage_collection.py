@@ -8,10 +8,16 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
-from gateway.metadata.records import BlobRef
+from gateway.metadata.records import BlobRef, GarbageRecord, encode
 from ops.keeper.gc import garbage
-from ops.keeper.gc.garbage import GRACE_SECONDS, RETENTION_SECONDS, GarbageCollector
+from ops.keeper.gc.garbage import (
+    DRIVE_WAIT_SECONDS,
+    GRACE_SECONDS,
+    RETENTION_SECONDS,
+    GarbageCollector,
+)
 from placement.cluster_map import DriveState, MapDrive
 from placement.errors import PeerUnavailable
 from placement.hashing import Placement
@@ -61,8 +67,11 @@ class Cluster(Rig):
         self.nodes = {name: SearchedNode(ids, self.searched) for name, ids in drives.items()}
         self.drives = {d: node.drives[d] for node in self.nodes.values() for d in node.drives}
         self.topology = FixedTopology([placement_of(drives)])
-        self.job = GarbageCollector(self.faulty, None, self.nodes, self.clock, self.topology)  # type: ignore[arg-type]
+        self.job = self.new_collector()
         self._random = random.Random(1)
+
+    def new_collector(self) -> GarbageCollector:
+        return GarbageCollector(self.faulty, None, self.nodes, self.clock, self.topology)  # type: ignore[arg-type]
 
     async def add_garbage(self, count: int) -> list[BlobRef]:
         refs = [blob_ref(self._random.randbytes(16)) for _ in range(count)]
@@ -77,6 +86,11 @@ class Cluster(Rig):
     def store(self, ref: BlobRef, drives: Sequence[MapDrive]) -> None:
         for index, drive in enumerate(drives):
             self.drives[drive.drive_id].store(ShardId(BlobId(ref.blob), index), b"", b"")
+
+    def set_offline(self, *drives: DriveId) -> None:
+        self.topology.offline = frozenset(drives)
+        for drive_id, drive in self.drives.items():
+            drive.fails = ShardOutcome.DRIVE_FAILED if drive_id in drives else None
 
     def blobs(self) -> set[bytes]:
         """Return the blobs that have a shard on an online drive."""
@@ -137,7 +151,7 @@ async def test_keepers_collect_only_their_shares_and_one_counts_for_all() -> Non
     cluster = Cluster()
     refs = await cluster.add_garbage(60)
     first = cluster.job
-    second = GarbageCollector(cluster.memory, None, cluster.nodes, cluster.clock, cluster.topology)  # type: ignore[arg-type]
+    second = cluster.new_collector()
     first.share.ranges, second.share.ranges = range(16), range(16, 64)
     first.share.read_other_counters = AsyncMock(side_effect=lambda: [second.share.counters()])
 
@@ -225,6 +239,69 @@ async def test_a_blob_with_more_than_m_drives_offline_is_deleted_when_they_retur
     cluster.topology.offline = frozenset()
     await cluster.run_for(GRACE_SECONDS)
     assert waiting.blob not in cluster.blobs()
+
+
+@pytest.mark.parametrize("changes_keeper", [False, True])
+async def test_garbage_on_a_drive_that_was_briefly_offline_is_deleted_when_it_returns(
+    changes_keeper: bool,
+) -> None:
+    cluster = Cluster()
+    refs = await cluster.add_garbage(40)
+    cluster.set_offline(cluster.order(refs[0])[0].drive_id)
+    await cluster.run_for(0, *[RETENTION_SECONDS] * 4)
+    queued = await cluster.memory.range(Range(keys.GARBAGE, prefix_end(keys.GARBAGE)))
+    await cluster.job.counts.work(AsyncMock(return_value=True))
+    assert (cluster.blobs(), cluster.job.totals().pending) == (set(), 0)
+    cluster.set_offline()
+    assert 0 < len(cluster.blobs()) == queued.count < 40
+    cluster.searched.clear()
+    if changes_keeper:
+        cluster.job = cluster.new_collector()
+    await cluster.run_for(0, *[RETENTION_SECONDS] * 3)
+    assert cluster.blobs() == set()
+    assert not await has_keys(cluster.memory, keys.GARBAGE)
+    assert changes_keeper or (cluster.searched, cluster.job.deleted) == (set(), 40)
+
+
+async def test_part_table_is_kept_until_an_offline_drive_has_lost_its_parts() -> None:
+    cluster = Cluster()
+    table, *parts = [blob_ref(bytes([number * 20]) * 16) for number in range(12)]
+    for ref in (table, *parts):
+        cluster.store(ref, cluster.order(ref)[:6])
+    entry = GarbageRecord(commit_id=b"", queued_ms=0, manifest=table)
+    await cluster.memory.txn(Txn((), (Put(keys.garbage(table.blob), encode(entry)),)))
+
+    async def read_part_table(_: BlobRef) -> list[BlobRef]:
+        return parts if table.blob in cluster.blobs() else []
+
+    cluster.job._read_part_table = read_part_table  # type: ignore[method-assign,assignment]
+    cluster.set_offline(cluster.order(parts[0])[0].drive_id)
+    await cluster.run_for(0, GRACE_SECONDS)
+    assert cluster.blobs() == {table.blob}
+    cluster.set_offline()
+    await cluster.run_for(0)
+    assert cluster.blobs() == set()
+
+
+@pytest.mark.parametrize(("entries_max", "seconds"), [(1000, DRIVE_WAIT_SECONDS), (0, 0.0)])
+async def test_wait_for_an_offline_drive_is_bounded(
+    entries_max: int, seconds: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(garbage_backlog, "ENTRIES_BEFORE_SLOWDOWN", entries_max)
+    cluster = Cluster()
+    (ref,) = await cluster.add_garbage(1)
+    cluster.set_offline(cluster.order(ref)[0].drive_id)
+    await cluster.run_for(0, GRACE_SECONDS, seconds, *[RETENTION_SECONDS] * 2)
+    assert not await has_keys(cluster.memory, keys.GARBAGE)
+
+
+async def test_new_keeper_does_not_search_all_drives_for_what_is_already_deleted() -> None:
+    cluster = Cluster()
+    await cluster.add_garbage(20)
+    await cluster.run_for(0, GRACE_SECONDS)
+    cluster.job = cluster.new_collector()
+    await cluster.run_for(0, GRACE_SECONDS)
+    assert (cluster.job.pending, cluster.searched) == (0, set())
 
 
 @pytest.mark.parametrize(
