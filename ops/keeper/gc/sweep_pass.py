@@ -95,6 +95,7 @@ class SweepPass:
         self._arrivals = NewShardReader(context.nodes, drives)
         self._arrivals_until = context.clock.monotonic() + NEW_SHARD_CHECK_SECONDS_MAX
         self._step_until = self._scan_seconds = 0.0
+        self._shards_in_scan = 0
         self._leaving = leaving_drives(context.view())
         self.drives_with_leftovers = drained_drives(context.view()) & drives.with_shards
         """The drives whose drain waits for the sweep or for garbage collection."""
@@ -166,7 +167,7 @@ class SweepPass:
         await self.findings.add_candidates(await self.search.find_candidates(shards), record)
 
     async def _scan(self) -> None:
-        """Continue the scan of all blob ids until the step or the pass has no time left."""
+        """Continue the scan of all blob ids until the step or the pass has done its part."""
         drives, began = self._drives, self._clock.monotonic()
         if not self._position.cursors:
             self._position = sweep_plan.begin_scan(
@@ -180,8 +181,15 @@ class SweepPass:
         overflow = self._position.overflow + self.findings.overflow - overflow
         self._position = replace(self._position, overflow=overflow)
         self._scan_seconds += self._clock.monotonic() - began
-        if self._scan_seconds < allowed_seconds and not sweep_plan.is_scan_complete(self._position):
+        is_done = self._has_scanned_enough or sweep_plan.is_scan_complete(self._position)
+        if self._scan_seconds < allowed_seconds and not is_done:
             self._stages.appendleft(self._scan)
+
+    @property
+    def _has_scanned_enough(self) -> bool:
+        """Whether this pass has kept the scan on schedule. A drive that needs space cannot wait."""
+        wanted = sweep_plan.shards_per_pass(self._position.urgency, self._drives.shards)
+        return self._shards_in_scan >= wanted and not self._drives.low_on_space
 
     async def _scan_id_range(self, lane: int, until: float) -> None:
         shards, drives = self._drives.shards, len(self._drives.reports)
@@ -194,8 +202,9 @@ class SweepPass:
             candidates = await self.search.find_candidates(page.to_read)
             await self.findings.add_candidates(candidates, record)
             self.scanned_shards += page.shard_count
+            self._shards_in_scan += page.shard_count
             self._position = sweep_plan.advance_cursor(self._position, lane, page.end)
-            if self._must_halt or self._clock.monotonic() >= until:
+            if self._must_halt or self._has_scanned_enough or self._clock.monotonic() >= until:
                 return
 
     @property

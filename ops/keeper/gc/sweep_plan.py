@@ -4,6 +4,7 @@ A full scan walks all blob ids. It is spread over as many passes as it needs. Ne
 the same few drives, so the ids are divided into *lanes*, which are walked at the same time.
 """
 
+import math
 from enum import IntEnum
 
 from msgspec import field
@@ -33,7 +34,10 @@ class ScanUrgency(IntEnum):
 
 
 SCAN_SECONDS_PER_PASS = {ScanUrgency.ROUTINE: 30.0, ScanUrgency.SOON: 150.0, ScanUrgency.NOW: 600.0}
-"""The time that one pass spends on the full scan."""
+"""The most time that one pass spends on the full scan."""
+PASSES_PER_SCAN = {ScanUrgency.ROUTINE: 288, ScanUrgency.SOON: 60, ScanUrgency.NOW: 1}
+"""The number of passes over which a full scan is spread: two days, ten hours or none."""
+SCAN_SHARDS_PER_PASS_MIN = 50_000
 
 
 class SweepPosition(Record, frozen=True, kw_only=True):
@@ -58,6 +62,12 @@ def request_scan(position: SweepPosition, urgency: ScanUrgency) -> SweepPosition
     if position.cursors:
         position = replace(position, next_urgency=max(position.next_urgency, urgency))
     return replace(position, urgency=max(position.urgency, urgency))
+
+
+def shards_per_pass(urgency: ScanUrgency, shards: int) -> float:
+    """Return how many of a store's shards one pass scans, if it has the time."""
+    passes = PASSES_PER_SCAN[urgency]
+    return math.inf if passes == 1 else max(shards / passes, SCAN_SHARDS_PER_PASS_MIN)
 
 
 def begin_scan(position: SweepPosition, drives: int, shards: int, now_ms: int) -> SweepPosition:

@@ -111,6 +111,21 @@ async def test_a_scan_reads_one_envelope_per_blob_also_of_renamed_objects():
     assert "locate" not in cluster.node.calls
 
 
+@pytest.mark.parametrize("objects", [OBJECTS, 3 * OBJECTS])
+async def test_a_pass_on_fast_drives_scans_no_more_in_a_larger_store(objects, monkeypatch):
+    monkeypatch.setattr(sweep_plan, "SCAN_SHARDS_PER_PASS_MIN", 60)
+    cluster = Cluster()
+    for number in range(objects):
+        await cluster.store(number, 4, 0)
+    sweep = start_sweep(cluster)
+    await sweep.work()
+    assert sweep.progress.passes == 1
+    assert 60 <= sweep.scanned_shards < 200
+    while sweep.progress.left:
+        await sweep.work()
+    assert sweep.scanned_shards == 6 * objects
+
+
 async def test_a_failed_write_is_quarantined_and_deleted_without_a_full_scan(monkeypatch):
     cluster, sweep = await create_scanned_store()
     monkeypatch.setitem(sweep_plan.SCAN_SECONDS_PER_PASS, sweep_plan.ScanUrgency.ROUTINE, 0.0)
