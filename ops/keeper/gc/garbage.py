@@ -354,9 +354,9 @@ class GarbageCollector:
     async def _commit_claims(self, txns: Sequence[Txn]) -> list[int]:
         """Commit the transactions even on a full metadata disk, which the drives may share."""
         # Claims write only their own entries, except those that also queue an append's base.
-        commit = commit_batch
-        if any(len(txn.success) > 1 for txn in txns):
-            commit = commit_all
+        may_conflict = any(len(txn.success) > 1 for txn in txns)
+        commit = commit_all if may_conflict else commit_batch
+        if may_conflict:
             self._next_pass_at = 0.0  # each pass frees one more append of the object
         try:
             return await commit(self._metastore, txns) if txns else []
