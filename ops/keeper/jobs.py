@@ -239,7 +239,9 @@ class BackgroundJobs:
                 ),
                 cost=Cost.HEAVY,
                 status=self._repair_status,
-                progress=lambda: scan.progress.walked,
+                progress=lambda: (scan.progress.walked, self.repair.totals()),
+                is_behind=lambda: scan.progress.due,
+                patience=WHOLE_BLOB_PATIENCE,
             ),
             Job(
                 "ranges",

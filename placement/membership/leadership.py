@@ -64,11 +64,6 @@ class Leadership:
             with contextlib.suppress(MetastoreUnavailable, LeaseNotFound):
                 await self._metastore.lease_revoke(self._lease)
 
-    @property
-    def led_jobs(self) -> frozenset[str]:
-        """The names of the jobs that this process currently leads."""
-        return frozenset(self._held) if self._is_lease_fresh else frozenset()
-
     def term(self, job: str) -> int:
         """Return an id for this process's current uninterrupted leadership of a job, or `NO_TERM`.
 

@@ -6,6 +6,7 @@ of an earlier release takes every election that it can get, and runs its job for
 """
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Protocol
@@ -18,6 +19,7 @@ from ops.keeper.framework.roster import Leaders, read_leaders
 from ops.keeper.framework.share import ALL_RANGES, Share
 from ops.keeper.framework.steps import JobSteps
 from placement.cluster_map import NEWEST_FORMAT, ClusterMap
+from placement.errors import MetastoreFull
 from placement.membership.leadership import NO_TERM, Leadership
 from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
@@ -230,7 +232,8 @@ class Elections:
     async def _run_share(self, steps: JobSteps, share: Share) -> StepResult:
         job = steps.job
         await self._refresh()
-        await self._lead(job.election)
+        with contextlib.suppress(MetastoreFull):  # a share needs no election, and may free space
+            await self._lead(job.election)
         await self._reset_unless(steps, ranges := self._ranges(job))
         if not ranges:
             return self._result_without_lead(job.election)

@@ -262,13 +262,13 @@ async def test_job_has_one_leader_and_fails_over() -> None:
     assert not await two.try_acquire("repair")
     assert await two.try_acquire("sweep")
     await asyncio.sleep(2.5)  # both keep their leases alive
-    assert one.led_jobs == {"repair"}
+    assert one.term("repair") != NO_TERM
     assert not await two.try_acquire("repair")
     await one.publish("repair", b"{}")
     assert one._task is not None
     one._task.cancel()
     await asyncio.sleep(1.6)
-    assert one.led_jobs == frozenset()  # the leader steps down before another process can take over
+    assert one.term("repair") == NO_TERM  # it steps down before another process can take over
     async with asyncio.timeout(5):
         while not await two.try_acquire("repair"):  # noqa: ASYNC110 — a test may poll
             await asyncio.sleep(0.05)
@@ -341,7 +341,7 @@ async def test_jobs_acquired_concurrently_share_one_lease() -> None:
     # The lease expires unnoticed. The process must not hold a job that others can acquire.
     await metastore.lease_revoke(one._lease)
     one._trusted_until = 0.0
-    assert one.led_jobs == frozenset()
+    assert not any(map(one.term, duties))
     assert all(await asyncio.gather(*map(one.try_acquire, duties)))
     found = await metastore.range(Range(LEADERS, prefix_end(LEADERS)))
     assert {kv.lease for kv in found.kvs} == {one._lease}

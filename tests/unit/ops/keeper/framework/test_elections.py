@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 from unittest.mock import AsyncMock
 
 import pytest
@@ -22,7 +23,7 @@ from ops.keeper.framework.runner import Keeper
 from ops.keeper.framework.share import Share
 from ops.keeper.job_status import read_job_statuses
 from placement.cluster_map import NEWEST_FORMAT
-from placement.errors import OutcomeUnknown
+from placement.errors import MetastoreFull, OutcomeUnknown
 from placement.membership.leadership import LEASE_SECONDS, Leadership
 from placement.runtime.supervised_tasks import cancel_all
 from tests.sim.loop import Process, VirtualLoop
@@ -212,6 +213,19 @@ def test_no_share_is_collected_beside_a_leader_of_an_earlier_release(is_in_roste
         await earlier.close()
         await cluster.settle()
         assert len(cluster.range_counts()) == 3
+
+    run(scenario)
+
+
+def test_shares_are_taken_over_while_etcd_is_too_full_for_an_election() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await start_one_by_one(cluster)
+        with mock.patch.object(cluster.etcd, "txn", side_effect=MetastoreFull("no space")):
+            await cluster.kill("a")
+            await asyncio.sleep(SETTLED_SECONDS)
+            cluster.collected.clear()
+            await asyncio.sleep(5)
+        assert cluster.range_counts() == {"b": 32, "c": 32}
 
     run(scenario)
 
