@@ -14,6 +14,7 @@ from ops.dashboards.panels import AMBER, GREEN, NEUTRAL, RED, bars, graph, recol
 from ops.dashboards.queries import STORE, Query, aggregate
 
 _PARITY_SELECTOR = STORE.where('kind="parity"')
+_LAST_SUCCESS = STORE.max("ostraka_background_last_success_timestamp_seconds", by="job, duty")
 _GARBAGE = STORE.max("ostraka_garbage_pending", "garbage")
 _GARBAGE_LIMIT = STORE.max("ostraka_garbage_slowed_from")
 _REQUESTS = STORE.sum_rate("ostraka_requests_total")
@@ -315,6 +316,25 @@ HEALTH = store_dashboard(
                 description="Estimated time until each job finishes at its current rate. 0 "
                 "when no work is left.",
                 queries=(STORE.max("ostraka_background_eta_seconds", by="job, duty"),),
+                unit="s",
+            ),
+            graph(
+                title="Stalled background jobs",
+                description="How long each stalled job has made no progress. 0 for a job that "
+                "works or rests.",
+                queries=(STORE.max("ostraka_background_stalled_seconds", by="job, duty"),),
+                unit="s",
+            ),
+            graph(
+                title="Background job failures",
+                description="Failed steps of each job per second. A failed step is retried.",
+                queries=(STORE.max_rate("ostraka_background_failures_total", by="job, duty"),),
+            ),
+            graph(
+                title="Time since a job's last success",
+                description="Age of each job's last successful step. It grows while a job rests "
+                "or is in a long step.",
+                queries=(Query(f"time() - {_LAST_SUCCESS}", _LAST_SUCCESS.legend),),
                 unit="s",
             ),
             graph(
