@@ -62,6 +62,7 @@ from placement.metastore.interface import (
 )
 from placement.metastore.pages import iter_pages_with_prefix
 from placement.metastore.transactions import EVERYTHING_AFTER, matches
+from placement.metastore.verification import verify_all_after
 from placement.runtime.background_throttle import BackgroundThrottle
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
@@ -368,8 +369,7 @@ class SnapshotWriter:
             try:
                 await self._read_changes(pending, present)
             except RevisionCompacted:
-                # The embedded store drops its revisions when it stops. That is harmless if the only
-                # missing revision is the write of the snapshot state.
+                # That is harmless if the only missing revision is the write of the snapshot state.
                 if revision != pending.last + 1:
                     raise
                 pending.last = revision
@@ -411,7 +411,9 @@ class SnapshotWriter:
         if self._verification is None or self._verified_chain != state.chain:
             if self._verification is not None:
                 self._verification.cancel()
-            self._verification = asyncio.ensure_future(self._metastore.verify(afresh=True))
+            self._verification = asyncio.ensure_future(
+                verify_all_after(self._metastore, state.paged_revision)
+            )
             self._verified_chain = state.chain
         is_full = pending.size_bytes >= PART_SIZE_BYTES
         await asyncio.wait({self._verification}, timeout=0 if is_full else VERIFY_WAIT_SECONDS)

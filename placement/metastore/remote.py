@@ -4,13 +4,17 @@ The embedded metastore's client reads the SQLite file directly and sends everyth
 """
 
 import logging
+import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
+import msgspec
+
 from placement.errors import MetastoreUnavailable, OutcomeUnknown, RequestTooLarge
 from placement.metastore.interface import KeyValue, Range, RangeResult, Txn, TxnResult, WatchBatch
 from placement.metastore.sqlite.reading import CommittedReader
+from placement.metastore.verification import RowCheck
 from placement.metastore.wire import (
     MetastoreVerb,
     decode_range_results,
@@ -30,11 +34,12 @@ from placement.rpc.frames import (
     RequestNotSent,
     ResponseLost,
 )
+from placement.runtime.progress import note_progress
 
 _log = logging.getLogger("ostraka.metadata")
 
 _TIMEOUT_SECONDS = 30.0
-_VERIFY_TIMEOUT_SECONDS = 3600.0
+_VERIFY_TIMEOUT_SECONDS = 300.0
 _OUTCOME_UNKNOWN_CODES = (ErrorCode.INTERNAL, ErrorCode.CANCELLED, ErrorCode.REPLY_TOO_LARGE)
 """RPC errors that can occur after a transaction has been applied."""
 
@@ -109,9 +114,6 @@ class RemoteMetastore(ABC):
         await self._call(MetastoreVerb.COMPACT, encode_values(revision))
 
     async def verify(self, *, afresh: bool = False) -> None:
-        """Have the owning process verify all keys, which takes minutes for many millions of
-        keys.
-        """
         await self._call(
             MetastoreVerb.VERIFY, encode_values(afresh), timeout_seconds=_VERIFY_TIMEOUT_SECONDS
         )
@@ -157,6 +159,23 @@ class EmbeddedMetastore(RemoteMetastore):
         if any(request.revision for request in requests):
             return await super().read(requests)
         return self._reads.read(requests)
+
+    async def verify(self, *, afresh: bool = False) -> None:
+        await self.verify_rows(RowCheck(afresh=afresh))
+
+    async def verify_rows(self, wanted: RowCheck) -> None:
+        """Have the owning process verify keys. Each call advances the check by about a second."""
+        began, is_complete = time.monotonic(), False
+        while not is_complete:
+            request = msgspec.structs.replace(wanted, waited_seconds=time.monotonic() - began)
+            reply = await self._call(
+                MetastoreVerb.VERIFY_ROWS,
+                encode_values(request),
+                timeout_seconds=_VERIFY_TIMEOUT_SECONDS,
+            )
+            (is_complete,) = decode_values(reply.header, 1)
+            if not is_complete:
+                note_progress()
 
     async def close(self) -> None:
         if self._reopen_replaced_file in self._client.on_connect:

@@ -6,8 +6,11 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any
 
+import msgspec
+
 from placement.errors import PlacementError, ProtocolError
 from placement.metastore.interface import InProcessMetastore, TxnResult
+from placement.metastore.verification import RowCheck, RowCheckOwner
 from placement.metastore.wire import (
     MetastoreVerb,
     decode_ranges,
@@ -27,6 +30,8 @@ and are not urgent, and a message per commit would add over 10 % to the cost of 
 """
 WATCH_BATCH_EVENTS = 256
 """After a batch with this many events, the next is sent without a pause, so the watch keeps up."""
+ROW_CHECK_SECONDS = 1.0
+"""How long one request works on a row check before it reports whether more remains."""
 
 
 def serve_metastore(owner: InProcessMetastore) -> Mapping[int, Handler]:
@@ -40,11 +45,17 @@ def serve_metastore(owner: InProcessMetastore) -> Mapping[int, Handler]:
         MetastoreVerb.COMPACT: partial(_handle_call, owner.compact),
         MetastoreVerb.VERIFY: partial(_handle_call, lambda afresh: owner.verify(afresh=afresh)),
     }
+    if isinstance(owner, RowCheckOwner):
+        verbs[MetastoreVerb.VERIFY_ROWS] = partial(_handle_call, partial(_check_rows, owner))
     handlers: dict[int, Handler] = {
         verb: partial(_run_handler, work) for verb, work in verbs.items()
     }
     handlers[MetastoreVerb.TXN] = partial(_handle_txn, owner)
     return handlers
+
+
+async def _check_rows(owner: RowCheckOwner, fields: object) -> bool:
+    return await owner.continue_row_check(msgspec.convert(fields, RowCheck), ROW_CHECK_SECONDS)
 
 
 def _handle_txn(owner: InProcessMetastore, request: Request) -> None:

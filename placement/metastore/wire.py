@@ -51,6 +51,8 @@ class MetastoreVerb(IntEnum):
     LEASE_REVOKE = 69
     COMPACT = 70
     VERIFY = 71
+    VERIFY_ROWS = 72
+    """Served only by the storage process of `serve`."""
 
 
 class MetastoreErrorCode(IntEnum):

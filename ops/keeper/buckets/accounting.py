@@ -22,6 +22,7 @@ from ops.keeper.batches import chunks
 from ops.keeper.buckets.counts import RecountNeeded, UsageCounter
 from ops.keeper.buckets.urgent_usage import UsageChange, select_urgent_buckets
 from ops.keeper.buckets.usage_checkpoint import (
+    WATCHED_RANGE,
     find_resume_points,
     read_incarnation,
     save_checkpoint,
@@ -53,7 +54,6 @@ CHECKPOINT_SECONDS_PER_BUCKET = 0.001
 """The minimum interval between checkpoints per counted bucket, because each reads all usage."""
 WATCH_WAIT_SECONDS = 2.0
 """How long to wait for the watch to catch up, and for the last checkpoint when stopping."""
-_WATCHED_RANGE = (keys.OBJECTS, keys.USAGE_WATCH_MARK + b"\x00")
 _BUCKETS_PER_TXN = 50
 
 log = logging.getLogger("ostraka.keeper.accounting")
@@ -97,10 +97,7 @@ class BucketAccounting:
         self.progress = AccountingStatus()
 
     async def close(self) -> None:
-        """Save a last checkpoint and stop watching.
-
-        The counts of `serve` survive a restart only if that checkpoint is the store's last write.
-        """
+        """Save a last checkpoint, which shortens the next start's replay, and stop watching."""
         with contextlib.suppress(MetastoreUnavailable, TimeoutError):
             async with asyncio.timeout(WATCH_WAIT_SECONDS):
                 for _ in range(2):  # the first round may still have counts to publish
@@ -215,7 +212,7 @@ class BucketAccounting:
             self._following = None
 
     async def _watch_metadata_changes(self, start_revision: int) -> None:
-        start, end = _WATCHED_RANGE
+        start, end = WATCHED_RANGE
         try:
             async for batch in self._metastore.watch(
                 start, end, start_revision=start_revision, previous=True

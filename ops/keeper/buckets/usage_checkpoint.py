@@ -24,6 +24,8 @@ from placement.metastore.interface import Metastore, Put, Range, Txn
 
 OUTDATED_BUCKETS_MAX = 10_000
 """The most buckets that a usage checkpoint can list as outdated. With more, it is not saved."""
+WATCHED_RANGE = (keys.OBJECTS, keys.USAGE_WATCH_MARK + b"\x00")
+"""The keys whose changes the accounting follows."""
 _PAGE_RECORDS = 500
 
 log = logging.getLogger("ostraka.keeper.accounting")
@@ -104,7 +106,7 @@ async def find_resume_points(metastore: Metastore, incarnation: int) -> dict[byt
         oldest = min(point.revision for point in points.values())
         try:
             # A watch can reach further back than a read.
-            watch = metastore.watch(keys.USAGE_CHECKPOINT, start_revision=oldest + 1)
+            watch = metastore.watch(*WATCHED_RANGE, start_revision=oldest + 1, previous=True)
             async with aclosing(watch):  # type: ignore[type-var]
                 await anext(watch)
             break

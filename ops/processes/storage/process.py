@@ -91,6 +91,8 @@ async def run_storage(
         mark_writer = MetadataRevisionRecorder(settings.cluster_id, incarnation, owner, node)
         speed_watch = follow_recovery_speed(owner, node)
         try:
+            if survey.is_chosen or held is not None or _has_lost_shards(cluster_map, node):
+                await owner.discard_history()  # the drives' snapshot cannot be continued
             cluster_map = await _update_map(settings, maps, node, cluster_map, removed)
             await _ensure_root_account(settings, owner)
             await drives.start()
@@ -110,6 +112,7 @@ async def run_storage(
             if held is not None:
                 await recover_recent_objects(settings)
             mark_writer.start()
+            owner.start_routine_check()
             ready()
             await run_until_first_ends(stop.wait(), owner.broken.wait())
             watch.stop()
@@ -125,6 +128,16 @@ async def run_storage(
     if not stop.is_set():
         # the supervisor restarts this process
         raise SystemExit("the metadata store failed and must be reopened")
+
+
+def _has_lost_shards(map_at_start: ClusterMap | None, node: Node) -> bool:
+    """Return whether more drives are missing or were replaced than the scheme tolerates."""
+    if map_at_start is None:
+        return False
+    unneeded = out_or_drained_slots(map_at_start)
+    needed = {drive.drive_id for drive in map_at_start.drives if drive.slot not in unneeded}
+    present = {report.drive for report in node.reports() if report.condition not in LOST}
+    return len(needed - present) > map_at_start.scheme.m
 
 
 async def _update_map(

@@ -247,6 +247,8 @@ class MetadataRevisionRecorder:
             revision = self._owner.revision
             (found,) = await self._owner.get_many([keys.SNAPSHOT])
             state = None if found is None else decode(SnapshotState, found.value)
+            if state is not None:
+                self._owner.keep_history_after(state.logged)
             if state is not None and state.is_restorable:
                 floor = self._node.snapshot_covered_revision
                 floor.covered = max(floor.covered or 0, state.told)

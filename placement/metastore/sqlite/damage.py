@@ -13,6 +13,7 @@ from pathlib import Path
 
 from placement.metastore.sqlite.check import check_rows
 from placement.metastore.sqlite.rows import load_schema, raise_on_text_value
+from placement.metastore.sqlite.saved_sums import discard_sums
 from placement.metastore.sqlite.tables import read_header
 
 DAMAGE_MARKER_SUFFIX = ".damaged"
@@ -78,6 +79,7 @@ def confirm_damage(path: str) -> bool:
                 check_rows(connection)
                 header = read_header(connection)
                 if header is None or header.revision >= int.from_bytes(marker.read_bytes()):
+                    discard_sums(connection)  # they may have raised the false alarm
                     marker.unlink()
                     return False
     except sqlite3.Error as error:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 
 from placement.errors import MetastoreUnavailable
+from placement.metastore.sqlite.change_history import ChangeHistory
 from placement.metastore.sqlite.file import (
     DiskThread,
     configure_writer_connection,
@@ -23,6 +24,7 @@ from placement.metastore.sqlite.reserve import (
     SpaceMonitor,
     SpaceReserve,
 )
+from placement.metastore.sqlite.saved_sums import load_sums
 from placement.metastore.sqlite.tables import read_leases
 from placement.metastore.sqlite.upgrade import create_or_upgrade_tables
 from placement.runtime.clock import Clock
@@ -56,6 +58,8 @@ class LockedMetadataFile:
                     self.connection, path, cluster_id, report_progress
                 )
                 self.initial_leases = read_leases(self.connection)
+                self.history = ChangeHistory(self.connection, self.initial_header.revision)
+                self.initial_sums = load_sums(self.connection, self.initial_header)
                 self.log_state = LogState(self.connection)
                 self.log_state.begin_startup_term(clock.now_ms(), self.initial_header.revision)
                 self.reader = CommittedReader(path)

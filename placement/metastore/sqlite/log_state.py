@@ -17,6 +17,7 @@ import msgspec
 
 from placement.metastore.interface import KeyValue
 from placement.metastore.recent_revisions import KeyChangeStates
+from placement.metastore.sqlite.change_history import ChangeHistory
 from placement.metastore.sqlite.check import check_rows
 from placement.metastore.sqlite.commit_log import (
     RECORDS_PER_FLUSH,
@@ -146,8 +147,13 @@ def apply_records(
         sums = RowChecksumTotals(header.sums)
         log_state = LogState(connection)
         connection.execute("BEGIN IMMEDIATE")
+        history, revision = ChangeHistory(connection, header.revision), header.revision
         for record in records:
-            apply_record(connection, sums, record)
+            changes = apply_record(connection, sums, record)
+            # A job saves a position inside a record only with a later record.
+            is_merged = record.after > revision + 1 and record is not records[-1]
+            history.append(revision, [(record.after, changes)], is_merged=is_merged)
+            revision = record.after
         for record in records_to_resend(records):
             log_state.add_to_backlog(record)
         if records:
@@ -161,8 +167,8 @@ def apply_records(
 
 def apply_record(
     connection: sqlite3.Connection, sums: RowChecksumTotals, record: LogRecord
-) -> None:
-    """Apply one log record within the open transaction. Raises sqlite3.Error."""
+) -> list[KeyChangeStates]:
+    """Apply one log record in the open transaction and return its changes. Raises sqlite3.Error."""
     reader = SqliteReader(connection)
     changes = [KeyChangeStates(key, reader.get(key), None) for key in record.deletes]
     changes += [KeyChangeStates(kv.key, reader.get(kv.key), kv) for kv in record.puts]
@@ -174,6 +180,7 @@ def apply_record(
             put_lease(connection, lease, seconds)
         else:
             delete_lease(connection, lease)
+    return changes
 
 
 class LogState:

@@ -23,8 +23,10 @@ from placement.metastore.interface import (
     PageWithGuardKey,
     Range,
     RangeResult,
+    WatchBatch,
 )
 from placement.metastore.recent_revisions import RecentRevisions
+from placement.metastore.sqlite.change_history import read_watch_batch
 from placement.metastore.sqlite.damage import mark_damaged_if_corrupt
 from placement.metastore.sqlite.rows import (
     RowDamaged,
@@ -199,6 +201,15 @@ class CommittedReader:
                 )
             finally:
                 self._execute("ROLLBACK")
+        except sqlite3.Error as error:
+            raise self._handle_read_error(error) from error
+
+    def read_history(
+        self, watched: tuple[bytes, bytes], after: int, until: int, *, previous: bool
+    ) -> WatchBatch:
+        """Return the first saved changes after revision `after`. Raises RevisionCompacted."""
+        try:
+            return read_watch_batch(self._connection, watched, after, until, previous=previous)
         except sqlite3.Error as error:
             raise self._handle_read_error(error) from error
 

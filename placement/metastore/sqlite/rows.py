@@ -26,7 +26,7 @@ turn the number 0 into an empty blob, which SQLite adds as 0 but sorts above all
 """
 PUT_ROW: Final = f"INSERT OR REPLACE INTO kv({COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?)"  # noqa: S608
 KEY_PREFIX_SIZE_BYTES: Final = 2
-_SUM_MASK = (1 << 64) - 1
+SUM_MASK = (1 << 64) - 1
 
 Row = tuple[bytes, bytes, int, int, int, int, bytes]
 
@@ -128,11 +128,16 @@ class RowChecksumTotals:
         self._present = decode_sums(encoded)
         self.committed: Sums = self._present
 
-    def apply(self, changes: Iterable[KeyChangeStates]) -> None:
+    def apply(self, changes: Iterable[KeyChangeStates]) -> list[tuple[bytes, int]]:
+        """Add changes to the totals. Return each key with the change of its checksum."""
         if self._present is self.committed:
             self._present = dict(self.committed)
-        for change in changes:
-            add_change_to_sums(self._present, change)
+        sums = self._present
+        differences = [(change.key, sum_difference(change)) for change in changes]
+        for key, difference in differences:
+            kind = key[:KEY_PREFIX_SIZE_BYTES]
+            sums[kind] = (sums.get(kind, 0) + difference) & SUM_MASK
+        return differences
 
     def commit(self) -> None:
         self.committed = self._present
@@ -144,19 +149,17 @@ class RowChecksumTotals:
         return encode_sums(self._present)
 
 
-def add_change_to_sums(sums: Sums, change: KeyChangeStates) -> None:
-    key, before, after = change
+def sum_difference(change: KeyChangeStates) -> int:
+    """Return what a change adds to a sum of row checksums."""
+    _, before, after = change
     step = 0 if after is None else _checksum_to_int(checksum_of(after))
-    if before is not None:
-        step -= _checksum_to_int(checksum_of(before))
-    kind = key[:KEY_PREFIX_SIZE_BYTES]
-    sums[kind] = (sums.get(kind, 0) + step) & _SUM_MASK
+    return step if before is None else step - _checksum_to_int(checksum_of(before))
 
 
 def add_rows_to_sums(sums: Sums, keys: Iterable[bytes], checksums: Iterable[bytes]) -> None:
     for key, checksum in zip(keys, checksums, strict=True):
         kind = key[:KEY_PREFIX_SIZE_BYTES]
-        sums[kind] = (sums.get(kind, 0) + _checksum_to_int(checksum)) & _SUM_MASK
+        sums[kind] = (sums.get(kind, 0) + _checksum_to_int(checksum)) & SUM_MASK
 
 
 def encode_sums(sums: Sums) -> bytes:

@@ -1,16 +1,22 @@
 """The embedded metastore, in the one process that writes its SQLite file.
 
 As in etcd, lease timers restart when the store is opened. Revisions from before the opening raise
-`RevisionCompacted`.
+`RevisionCompacted`, except in the watches that `change_history` serves.
 """
 
 import asyncio
 import logging
 import sqlite3
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import aclosing, contextmanager, suppress
 
-from placement.errors import LeaseNotFound, MetastoreFull, MetastoreUnavailable, PlacementError
+from placement.errors import (
+    LeaseNotFound,
+    MetastoreFull,
+    MetastoreUnavailable,
+    PlacementError,
+    RevisionCompacted,
+)
 from placement.metastore.interface import (
     KeyValue,
     Range,
@@ -22,7 +28,8 @@ from placement.metastore.interface import (
 )
 from placement.metastore.leases import LEASES_MAX, Leases, clamp_ttl
 from placement.metastore.recent_revisions import KeyChangeStates
-from placement.metastore.sqlite.check import CHECK_TIME_SHARE
+from placement.metastore.sqlite import check
+from placement.metastore.sqlite.change_history import is_served_from_history
 from placement.metastore.sqlite.commit_log import AttachedShards
 from placement.metastore.sqlite.commits import GroupCommit, poll_while
 from placement.metastore.sqlite.damage import (
@@ -34,7 +41,9 @@ from placement.metastore.sqlite.database import LockedMetadataFile
 from placement.metastore.sqlite.file import SpaceUsage, measure_space
 from placement.metastore.sqlite.tables import delete_lease, put_lease
 from placement.metastore.transactions import check_revision, check_txn, delete_lease_keys
+from placement.metastore.verification import RowCheck
 from placement.runtime.clock import Clock, SystemRandomness
+from placement.runtime.supervised_tasks import cancel_and_wait
 
 _logger = logging.getLogger("ostraka.metadata")
 
@@ -68,6 +77,8 @@ class SqliteMetastore(GroupCommit):
         this.
         """
         self._leases.watch(self._expire)
+        self._routine_check: asyncio.Task[None] | None = None
+        self._compacted = 0
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
         return self._reader.get_many(keys)
@@ -139,7 +150,52 @@ class SqliteMetastore(GroupCommit):
         start_revision: int = 0,
         previous: bool = False,
     ) -> AsyncIterator[WatchBatch]:
+        if range_end is not None and is_served_from_history(key, range_end):
+            return self._watch_with_history((key, range_end), start_revision, previous=previous)
         return self._state.watches.watch(key, range_end, start_revision, previous=previous)
+
+    async def _watch_with_history(
+        self, watched: tuple[bytes, bytes], position: int, *, previous: bool
+    ) -> AsyncIterator[WatchBatch]:
+        """Watch a range, and read the file whenever the changes in memory do not reach back."""
+        is_first = True
+        while True:
+            while 0 < position <= min(self._state.recent.floor, self.revision):
+                if self._stop_reason is not None:
+                    raise MetastoreUnavailable(self._stop_reason)
+                if position <= self._compacted:
+                    raise RevisionCompacted(self._compacted)
+                batch = self._reader.read_history(
+                    watched, position - 1, self.revision, previous=previous
+                )
+                position = batch.revision + 1
+                if batch.events or is_first:
+                    is_first = False
+                    yield batch
+                await asyncio.sleep(0)
+            live = self._state.watches.watch(*watched, position, previous=previous)
+            try:
+                async with aclosing(live):  # type: ignore[type-var]
+                    async for batch in live:
+                        position, is_first = batch.revision + 1, False
+                        yield batch
+            except RevisionCompacted:
+                if not 0 < position <= min(self._state.recent.floor, self.revision):
+                    raise
+
+    def keep_history_after(self, revision: int) -> None:
+        """Keep the changes after `revision` for watches, as far as the size limit allows."""
+        self._database.history.needed_after = revision
+
+    async def discard_history(self) -> None:
+        """Make the jobs that follow all changes start over. Call this before they connect."""
+
+        def discard(_: int) -> tuple[None, list[KeyChangeStates]]:
+            self._database.history.clear()
+            self._state.rows.save(self._database.connection)
+            return None, []
+
+        await self._run_in_batch(discard)
 
     async def lease_grant(self, ttl_seconds: int) -> int:
         if len(self._leases) >= LEASES_MAX:
@@ -172,22 +228,69 @@ class SqliteMetastore(GroupCommit):
     async def compact(self, revision: int) -> None:
         check_revision(self._state.recent, revision, self.revision)
         self._state.recent.compact(revision)
+        self._compacted = max(self._compacted, revision)
 
-    async def verify(self, *, afresh: bool = False, share: float = CHECK_TIME_SHARE) -> None:
+    async def verify(self, *, afresh: bool = False, share: float = check.CHECK_TIME_SHARE) -> None:
         """Verify the checksums of all keys, using at most `share` of the event loop's time."""
+        with self._stopping_on_damage():
+            await self._state.rows.verify(RowCheck(afresh=afresh), share)
+
+    async def verify_rows(self, wanted: RowCheck) -> None:
+        await self.continue_row_check(wanted, float("inf"))
+
+    async def continue_row_check(self, wanted: RowCheck, seconds: float) -> bool:
+        """Work on a check for up to `seconds`, and return whether it is complete."""
+        with self._stopping_on_damage():
+            return await self._state.rows.verify(wanted, check.CHECK_TIME_SHARE, seconds)
+
+    def start_routine_check(self) -> None:
+        """Verify all rows over and over, slowly, to find damage where nothing is being deleted."""
+        self._routine_check = asyncio.create_task(self._check_routinely(), name="row check")
+
+    async def _check_routinely(self) -> None:
+        while True:
+            await asyncio.sleep(check.VERIFICATION_TTL_SECONDS)
+            try:
+                with self._stopping_on_damage():
+                    await self._state.rows.check_routinely()
+            except MetastoreUnavailable as error:
+                _logger.warning("the routine check of the metadata failed: %s", error)
+
+    @property
+    def rows_checked(self) -> int:
+        """The number of rows that were verified since the store was opened."""
+        return self._state.rows.rows_checked
+
+    @contextmanager
+    def _stopping_on_damage(self) -> Iterator[None]:
+        if self._database.disk_thread.closed:
+            raise MetastoreUnavailable("the metadata store is closed")
         try:
-            await self._state.rows.verify(share, afresh=afresh)
+            yield
         except sqlite3.Error as error:
             mark_damaged_if_corrupt(self._database.path, error)
             self.stop_if_damaged()
             raise MetastoreUnavailable(f"cannot read metadata: {error}") from error
+
+    def _save_row_check(self) -> None:
+        connection = self._database.connection
+        try:
+            connection.execute("BEGIN IMMEDIATE")
+            self._state.rows.save(connection)
+            connection.commit()
+        except sqlite3.Error as error:  # closing the connection rolls back
+            _logger.warning("cannot save the progress of the row check: %s", error)
 
     async def close(self) -> None:
         """Commit the queued transactions, then close the file."""
         if self._database.disk_thread.closed:
             return
         await self._leases.close()
+        await cancel_and_wait(self._routine_check)
         await poll_while(lambda: self._has_work and self._stop_reason is None)
+        if self._stop_reason is None:
+            self._save_row_check()
+        self._state.rows.close()
         self._stop("closed")
         _logger.info(
             "closing the metadata store; it processed %d transactions in %d commits",

@@ -1,10 +1,13 @@
 """The in-memory state of the metadata, including the batch that is not committed yet."""
 
+import asyncio
+
 from placement.errors import PlacementError
 from placement.metastore.interface import Compare, Txn
 from placement.metastore.leases import Leases
 from placement.metastore.recent_revisions import RecentRevisions, WatchDispatcher
 from placement.metastore.sqlite.batches import AppliedTxn, CommitBatch, QueuedTxn
+from placement.metastore.sqlite.change_history import RevisionChanges
 from placement.metastore.sqlite.check import RowVerifier
 from placement.metastore.sqlite.database import LockedMetadataFile
 from placement.metastore.sqlite.tables import SqliteKeySpace, read_leases
@@ -30,7 +33,12 @@ class TentativeBatchState:
         self.revision = header.revision
         self.recent = RecentRevisions(header.revision)
         self.watches = WatchDispatcher(self.recent, header.revision)
-        self.rows = RowVerifier(database.path, header, lambda: self.watches.revision)
+        self.rows = RowVerifier(
+            database.path, header, database.initial_sums, lambda: self.watches.revision
+        )
+        self._revisions: list[RevisionChanges] = []
+        """The changes of the open batch."""
+        self._now = asyncio.get_running_loop().time
 
     @property
     def has_changes(self) -> bool:
@@ -49,6 +57,7 @@ class TentativeBatchState:
                 prefetched += single_keys_read_by_txn(txn.work)
                 compared += txn.work.compares
         self.keys.begin_journal()
+        self._revisions = []
         self.keys.prefetch(prefetched)
         if ranges := [(each.key, each.range_end) for each in compared if each.range_end]:
             self.keys.prefetch_empty_ranges(ranges)
@@ -72,6 +81,7 @@ class TentativeBatchState:
             self.revision += 1
             self.recent.append(self.revision, changes)
             self.rows.apply(changes)
+            self._revisions.append((self.revision, changes))
         return AppliedTxn(txn, result, bool(changes))
 
     def write(self, batch: CommitBatch) -> None:
@@ -83,6 +93,17 @@ class TentativeBatchState:
         if self.has_changes:
             self.rows.write(self._database.connection, self.revision)
             self._database.log_state.write_term()
+            self._write_history()
+
+    def _write_history(self) -> None:
+        database = self._database
+        if database.disk_space.is_scarce:  # deletes need the remaining space
+            database.history.clear()
+            return
+        database.history.append(self.watches.revision, self._revisions)
+        database.history.trim(self._now(), self.revision)
+        if self.rows.is_save_due:
+            self.rows.save(database.connection)
 
     def publish(self, batch: CommitBatch) -> None:
         """Make a committed batch's revision the durable one, and notify watchers."""

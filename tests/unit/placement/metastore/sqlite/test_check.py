@@ -47,7 +47,7 @@ async def test_check_covers_all_keys_during_concurrent_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("placement.metastore.sqlite.check.VERIFICATION_TTL_SECONDS", 0.0)
-    monkeypatch.setattr("placement.metastore.sqlite.check.VERIFICATION_TTL_FACTOR", 0.0)
+    monkeypatch.setattr("placement.metastore.sqlite.check.VERIFICATION_TTL_SECONDS_PER_ROW", 0.0)
     store = await create_store(tmp_path / "m", 3000)
     chance = random.Random(1)
 
