@@ -20,6 +20,7 @@ from ops.keeper.framework.roster import REPAIR
 from ops.keeper.framework.runner import Keeper
 from ops.keeper.framework.steps import StoreConditions
 from ops.keeper.gc import garbage_counts
+from ops.keeper.gc.checked_metastore import for_deleting_jobs
 from ops.keeper.gc.ended_uploads import CompletedUploadCleanup
 from ops.keeper.gc.garbage import GarbageCollector
 from ops.keeper.gc.sweep import POLL_SECONDS as SWEEP_POLL_SECONDS
@@ -95,12 +96,11 @@ class BackgroundJobs:
         self._waits = roles.awaited_drives
         nodes = clients.live_nodes
         self.guard = DeletionGuard(clients.metastore)
+        self._checked = for_deleting_jobs(clients.metastore)
         self.garbage = GarbageCollector(
-            clients.metastore, clients.objects, nodes, clients.clock, clients.topology
+            self._checked, clients.objects, nodes, clients.clock, clients.topology
         )
-        self.sweep = OrphanSweep(
-            clients.metastore, nodes, self.view, clients.clock, clients.objects
-        )
+        self.sweep = OrphanSweep(self._checked, nodes, self.view, clients.clock, clients.objects)
         self.repair = Repair(
             clients.metastore,
             clients.objects,
@@ -171,7 +171,7 @@ class BackgroundJobs:
         self.ldap = LdapSync(clients.metadata, clients.clock)
         self.conditions = StoreConditions(
             may_delete=self._may_delete,
-            verify_metadata=clients.metastore.verify,
+            verify_metadata=self._checked.verify,
             should_drives_idle=self._should_drives_idle,
             is_rebuilding=self._is_rebuilding,
         )
