@@ -137,6 +137,32 @@ ShardHolder = tuple[DriveId, int]
 """A drive that holds a shard of some blob, paired with the shard's index."""
 
 
+class ShardSearch(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Asks for a drive's shards after the shard key `after` whose blob id ends with `suffix`.
+
+    With `since_ms`, shards that the index shows to be older are left out. `now_ms` is the time of
+    the clock that `since_ms` refers to.
+    """
+
+    drive: DriveId
+    after: bytes = b""
+    suffix: bytes = b""
+    since_ms: int = 0
+    now_ms: int = 0
+
+
+class FoundShards(msgspec.Struct, frozen=True, gc=False):
+    """The matches among `passed` shards. The search continues `after` that key, or ends at None.
+
+    A drive whose index is being rebuilt cannot be searched, and says so.
+    """
+
+    shards: tuple[ShardInfo, ...]
+    after: bytes | None
+    passed: int
+    is_index_complete: bool = True
+
+
 class DriveKeys(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The sorted, concatenated keys of a drive's shards, listed up to the blob id `end`."""
 
@@ -360,6 +386,10 @@ class NodeInterface(Protocol):
 
         A shard's envelope (its header) is empty if it is damaged or belongs to another shard.
         """
+        ...
+
+    async def search(self, search: ShardSearch) -> FoundShards:
+        """Return the next shards that match, as `list` does, reading no others. Raises NodeTooOld."""
         ...
 
     async def scrub(self, drive: DriveId, request: ScrubRequest) -> ScrubResult:

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import Any, TypeVar
 
@@ -43,7 +43,7 @@ from storage_node.formats.segment_record import (
     shard_key,
 )
 from storage_node.formats.shard import ENVELOPE_SIZE_BYTES_MAX
-from storage_node.index.blob_lookup import LOOKUP_BLOBS_MAX, BlobLookup, IndexRows
+from storage_node.index.blob_lookup import LOOKUP_BLOBS_MAX, IndexRows
 from storage_node.index.index import IndexDamaged, decode_entry
 from storage_node.index.shard_location import ShardMismatch
 from storage_node.interface import (
@@ -595,27 +595,21 @@ class Node:
     ) -> tuple[ShardInfo, ...]:
         """List a drive's shards in key order. Raises KeyError if the drive is offline."""
         key = b"" if after is None else shard_key(after.blob, after.index)
-        limit = min(limit, LIST_LIMIT_MAX)
-        return await self._list_shards(drive_id, lambda lookup: lookup.list_after(key, limit))
-
-    async def list_by_suffix(self, drive_id: DriveId, suffix: bytes) -> tuple[ShardInfo, ...]:
-        """List shards whose blob id ends with `suffix`. Raises KeyError for an offline drive."""
-        return await self._list_shards(drive_id, lambda lookup: lookup.find_by_suffix(suffix))
-
-    async def _list_shards(
-        self, drive_id: DriveId, query: Callable[[BlobLookup], Awaitable[IndexRows]]
-    ) -> tuple[ShardInfo, ...]:
         drive = self._drives[drive_id]
         await drive.index_writer.write_back()
         try:
-            rows = await query(drive.lookup)
+            rows = await drive.lookup.list_after(key, min(limit, LIST_LIMIT_MAX))
         except IndexDamaged as error:
             drive.health.handle_index_damage(error)
             raise KeyError(drive_id) from error
+        return await self.describe_shards(drive, rows)
+
+    async def describe_shards(self, drive: Drive, rows: IndexRows) -> tuple[ShardInfo, ...]:
+        """Read the envelopes for index entries, as background work. Raises KeyError."""
         results: list[ShardInfo] = []
         pending = deque(rows)
         while pending:
-            async with self.budget.acquire_turn(drive_id) as step:
+            async with self.budget.acquire_turn(drive.id) as step:
                 while pending:
                     results.append(await describe_listed_shard(drive, *pending.popleft()))
                     if step.is_time_slice_used_up:

@@ -35,6 +35,7 @@
     h/scrub/drives                  progress of the scrub (h/scrub: that of earlier releases)
     h/sweep                         state and position of the sweep
     h/sweep/suspect/<blob 16>       suspected orphans that are not quarantined yet
+    h/sweep/later[<count 8>]        position and results of an unfinished `rebuild later`
     h/aside/<blob 16>               when an orphan was quarantined
     h/lifecycle                     progress of applying lifecycle rules
     h/usage                         a revision at which the published usage of buckets was correct
@@ -122,6 +123,7 @@ SCRUB = b"h/scrub"
 SCRUB_PASSES = b"h/scrub/drives"
 SWEEP = b"h/sweep"
 SUSPECTED_ORPHANS = SWEEP + b"/suspect/"
+LATER_SCAN = SWEEP + b"/later"
 QUARANTINE = b"h/aside/"
 LIFECYCLE = b"h/lifecycle"
 USAGE_CHECKPOINT = b"h/usage"

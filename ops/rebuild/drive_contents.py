@@ -1,7 +1,8 @@
 """Reads snapshot parts and blobs from drives without any metadata."""
 
 import logging
-from collections.abc import AsyncIterator, Callable, Mapping, Set
+from collections.abc import Callable, Mapping, Sequence, Set
+from contextlib import aclosing
 from dataclasses import dataclass, field
 
 from gateway.domain.storage.ranges import StripeGeometry, split_into_read_steps
@@ -9,10 +10,13 @@ from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, digest_of
 from gateway.objects.reader import decode_stripes, has_valid_checksums
+from ops.keeper.batches import chunks
+from ops.rebuild.drive_scan import ShardFilter, scan_drives
 from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.fragment_binding import shard_checksum_seed
 from placement.ids import BlobId, DriveId
+from placement.runtime.supervised_tasks import gather_all
 from storage_node.formats.shard import ShardEnvelope, decode_envelope
 from storage_node.index.blob_lookup import LOOKUP_BLOBS_MAX
 from storage_node.interface import (
@@ -24,9 +28,6 @@ from storage_node.interface import (
     ShardInfo,
     ShardOutcome,
 )
-from storage_node.node import Node
-
-PAGE_SHARDS = 500
 
 log = logging.getLogger("ostraka.rebuild")
 
@@ -48,7 +49,7 @@ class ShardAddress:
 class FoundSnapshotParts:
     """The snapshot parts found on the drives and their shard locations, by blob id.
 
-    Retention limits this to a few thousand parts.
+    There is one part for each MiB of records and of their changes, in up to three snapshots.
     """
 
     parts: dict[bytes, SnapshotPart] = field(default_factory=dict)
@@ -68,28 +69,6 @@ class FoundSnapshotParts:
         return known
 
 
-async def scan_shards(
-    nodes: Mapping[str, NodeInterface], on_page: Callable[[int], None]
-) -> AsyncIterator[tuple[str, ShardInfo, ShardEnvelope]]:
-    """Yield (node name, info, envelope) for every shard whose envelope can be decoded.
-
-    `on_page` is called with the number of shards in each page.
-    """
-    for name in sorted(nodes):
-        node = nodes[name]
-        for report in await node.reports():
-            if report.condition in LOST:
-                continue
-            after: ShardId | None = None
-            while page := await node.list(report.drive, after, PAGE_SHARDS):
-                for info in page:
-                    envelope = _envelope_of(info)
-                    if envelope is not None:
-                        yield name, info, envelope
-                on_page(len(page))
-                after = page[-1].shard
-
-
 async def count_shards(nodes: Mapping[str, NodeInterface]) -> int:
     """Count the shards on all readable drives. Raises PeerUnavailable."""
     reports = [report for node in nodes.values() for report in await node.reports()]
@@ -97,41 +76,50 @@ async def count_shards(nodes: Mapping[str, NodeInterface]) -> int:
 
 
 async def find_snapshot_parts(
-    nodes: Mapping[str, NodeInterface], cluster_id: bytes, on_page: Callable[[int], None]
+    nodes: Mapping[str, NodeInterface],
+    cluster_id: bytes,
+    on_page: Callable[[int], None],
+    *,
+    reads_all: bool = False,
 ) -> FoundSnapshotParts:
-    """Find all snapshot parts of the cluster by scanning every shard."""
-    collector = PartCollector(cluster_id)
-    async for node, info, envelope in scan_shards(nodes, on_page):
-        collector.add(node, info, envelope)
-    return collector.result()
-
-
-async def find_parts_by_blob_id(name: str, node: Node, cluster_id: bytes) -> FoundSnapshotParts:
-    """Find snapshot parts on an in-process node without reading every shard.
+    """Find the cluster's snapshot parts. `on_page` receives the number of shards passed.
 
     The search starts with the blobs whose id identifies them as snapshot parts, and follows each
-    part's links to its predecessors. Only the index scan grows with the number of objects.
+    part's links to its predecessors. Only the index scan grows with the number of objects. Parts
+    that 0.1.0 wrote have no such id, so `reads_all` reads the envelope of every shard instead.
     """
     collector = PartCollector(cluster_id)
-    for report in node.reports():
-        if report.condition not in LOST:
-            for info in await node.list_by_suffix(report.drive, SNAPSHOT_ID_SUFFIX):
-                collector.add(name, info, _envelope_of(info))
-    found = collector.result()
-    while before := sorted(
-        {b for part in found.parts.values() for b in (part.before, part.changes_before) if b}
-        - collector.queried
-        - found.parts.keys()
-    ):
-        collector.queried.update(before)
-        for start in range(0, len(before), LOOKUP_BLOBS_MAX):
-            page = [BlobId(blob) for blob in before[start : start + LOOKUP_BLOBS_MAX]]
-            places = [(i.drive, i.shard) for infos in await node.locate(page) for i in infos]
-            for result in await node.stat(places):
-                if not isinstance(result, ShardOutcome):
-                    collector.add(name, result, _envelope_of(result))
+    wanted = ShardFilter(b"" if reads_all else SNAPSHOT_ID_SUFFIX)
+    async with aclosing(scan_drives(nodes, wanted)) as pages:
+        async for page in pages:
+            for info in page.shards:
+                collector.add(page.node, info, envelope_of(info))
+            on_page(page.passed)
+    queried: set[bytes] = set()
+    while True:
         found = collector.result()
-    return found
+        linked = {b for part in found.parts.values() for b in (part.before, part.changes_before)}
+        if not (missing := linked - queried - found.parts.keys() - {b""}):
+            return found
+        queried |= missing
+        for node, info in await describe_blobs(nodes, sorted(map(BlobId, missing))):
+            collector.add(node, info, envelope_of(info))
+
+
+async def describe_blobs(
+    nodes: Mapping[str, NodeInterface], blobs: Sequence[BlobId]
+) -> list[tuple[str, ShardInfo]]:
+    """Return the shards of these blobs with their envelopes, and the names of their nodes."""
+
+    async def ask(name: str) -> list[tuple[str, ShardInfo]]:
+        node, shards = nodes[name], []
+        for some in chunks(blobs, LOOKUP_BLOBS_MAX):
+            places = [(i.drive, i.shard) for infos in await node.locate(some) for i in infos]
+            results = await node.stat(places) if places else ()
+            shards += [(name, info) for info in results if isinstance(info, ShardInfo)]
+        return shards
+
+    return [each for shards in await gather_all(map(ask, sorted(nodes))) for each in shards]
 
 
 class PartCollector:
@@ -145,8 +133,6 @@ class PartCollector:
         self._cluster_id = cluster_id
         self._variants: dict[bytes, list[SnapshotPart]] = {}
         self._holders: dict[bytes, list[ShardAddress]] = {}
-        self.queried: set[bytes] = set()
-        """The blob ids that were already looked up."""
 
     def add(self, node: str, info: ShardInfo, envelope: ShardEnvelope | None) -> None:
         """Record a shard if it belongs to a snapshot part of this cluster."""
@@ -163,16 +149,18 @@ class PartCollector:
             return
         if part.cluster_id != self._cluster_id or part.data.blob != envelope.blob:
             return
-        self._variants.setdefault(envelope.blob, []).append(part)
         holder = ShardAddress(node, info.drive, info.shard.index)
-        self._holders.setdefault(envelope.blob, []).append(holder)
+        if holder not in (holders := self._holders.setdefault(envelope.blob, [])):
+            self._variants.setdefault(envelope.blob, []).append(part)
+            holders.append(holder)
+            holders.sort(key=lambda one: one.index)  # data shards need no decoding
 
     def result(self) -> FoundSnapshotParts:
         parts = {blob: max(parts, key=parts.count) for blob, parts in self._variants.items()}
         return FoundSnapshotParts(parts, self._holders)
 
 
-def _envelope_of(info: ShardInfo) -> ShardEnvelope | None:
+def envelope_of(info: ShardInfo) -> ShardEnvelope | None:
     try:
         return decode_envelope(info.envelope)
     except ValueError as error:

@@ -18,7 +18,12 @@ from gateway.metadata.snapshots import (
     decode_changes,
 )
 from ops.keeper.batches import chunks
-from ops.rebuild.drive_contents import FoundSnapshotParts, UnreadableBlob, read_snapshot_part
+from ops.rebuild.drive_contents import (
+    FoundSnapshotParts,
+    UnreadableBlob,
+    find_snapshot_parts,
+    read_snapshot_part,
+)
 from ops.rebuild.newer_shards import CLOCK_SKEW_MARGIN_MS, read_bucket_names
 from ops.rebuild.plan import candidate_plans, diverged_snapshot_parts
 from ops.store.clients import Clients
@@ -51,6 +56,15 @@ class MissingRecord:
             "blob": "",
             "refused": "only a rebuild restores a copied, renamed or multipart object",
         }
+
+
+async def find_earlier_parts(clients: Clients, state: MetadataState) -> FoundSnapshotParts:
+    """Find the snapshot parts. Read all shards only if the indexes list none from before the rebuild."""
+    nodes, record = clients.nodes, state.record
+    found = await find_snapshot_parts(nodes, record.cluster_id, lambda _: None)
+    if any(part.incarnation < record.incarnation for part in found.parts.values()):
+        return found
+    return await find_snapshot_parts(nodes, record.cluster_id, lambda _: None, reads_all=True)
 
 
 async def find_missing_records(

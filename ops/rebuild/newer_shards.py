@@ -8,6 +8,7 @@ import asyncio
 import itertools
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 
 import msgspec
@@ -41,7 +42,9 @@ from gateway.s3.message import Principal
 from ops.errors import OperationFailed
 from ops.keeper.batches import chunks
 from ops.keeper.blob_usage import BlobUsage, look_up_blob_usage
-from ops.rebuild.drive_contents import PartCollector, scan_shards
+from ops.rebuild.drive_contents import describe_blobs, envelope_of
+from ops.rebuild.drive_scan import ShardFilter, scan_drives
+from ops.rebuild.scan_position import ScanPosition
 from ops.store.clients import Clients
 from ops.store.map_store import MapStore
 from placement.cluster_map import EXTENDED_OBJECTS_FORMAT
@@ -105,37 +108,77 @@ class UnrecordedWrite:
 
 
 async def find_unrecorded_writes(
-    clients: Clients,
-    on_page: Callable[[int], None],
-    since_ms: int | None = None,
-    parts: PartCollector | None = None,
+    clients: Clients, on_page: Callable[[int], None], since_ms: int | None = None
 ) -> AsyncIterator[UnrecordedWrite]:
     """Yield the unreferenced objects and parts written since `since_ms`, in no order.
 
     The default is the time of the rebuilt metadata; OperationFailed is raised if there is none.
-    Memory use is about 32 bytes for each result. `parts` collects the snapshot parts on the way.
+    That search continues where an interrupted one stopped, and yields its results again.
 
     Shard listings return unverified headers, which only select the candidates. The results come
     from shards that were read and verified.
     """
+    position = None
     if since_ms is None:
         (found,) = await clients.metastore.get_many([keys.METADATA_REBUILT])
         if found is None:
             raise OperationFailed("no rebuild is waiting for confirmation")
-        since_ms = (
-            decode(MetadataRebuiltRecord, found.value).complete_until_ms - CLOCK_SKEW_MARGIN_MS
-        )
-    names = await read_bucket_names(clients)
-    handled: set[bytes] = set()
-    async for page in _distinct_envelopes(clients, on_page, since_ms, parts):
-        unused = await asyncio.gather(*(_is_orphan_blob(clients, listed) for listed in page))
-        new = {one.blob: one for one in itertools.compress(page, unused) if one.blob not in handled}
-        handled |= new.keys()
-        for batch in chunks(list(new.values()), CONCURRENT_VERIFICATIONS_MAX):
-            checks = [_verify_and_describe_write(clients, one, since_ms, names) for one in batch]
-            for item in await asyncio.gather(*checks):
-                if item is not None:
-                    yield item
+        rebuilt = decode(MetadataRebuiltRecord, found.value)
+        since_ms = max(rebuilt.complete_until_ms - CLOCK_SKEW_MARGIN_MS, 0)
+        position = ScanPosition(clients.metastore, clients.clock, rebuilt.incarnation, since_ms)
+    examiner = _ShardExaminer(clients, since_ms, await read_bucket_names(clients))
+    for blobs in chunks(await position.load() if position else [], LOOKUPS_AT_ONCE):
+        shards = [info for _, info in await describe_blobs(clients.nodes, blobs)]
+        for item in await examiner.find_writes(shards):
+            yield item
+    wanted = ShardFilter(since_ms=since_ms, clock=clients.clock)
+    cursors = position.cursors if position else None
+    async with aclosing(scan_drives(clients.nodes, wanted, cursors)) as pages:
+        async for page in pages:
+            on_page(page.passed)
+            items = await examiner.find_writes(page.shards)
+            for item in items:
+                yield item
+            if position:
+                await position.advance(page, [item.envelope.blob for item in items])
+    if position:
+        await position.finish()
+
+
+class _ShardExaminer:
+    """Finds the unrecorded writes among shards. It remembers about 100 bytes per recent blob."""
+
+    def __init__(self, clients: Clients, since_ms: int, bucket_names: dict[bytes, str]) -> None:
+        self._clients, self._since_ms, self._names = clients, since_ms, bucket_names
+        self._digests: set[bytes] = set()
+        self._handled: set[bytes] = set()
+
+    async def find_writes(self, shards: Sequence[ShardInfo]) -> list[UnrecordedWrite]:
+        """Return the writes of these shards, except those that an earlier call has returned."""
+        clients, items = self._clients, []
+        for page in chunks(list(self._new_envelopes(shards)), LOOKUPS_AT_ONCE):
+            unused = await asyncio.gather(*(_is_orphan_blob(clients, listed) for listed in page))
+            orphans = itertools.compress(page, unused)
+            new = {one.blob: one for one in orphans if one.blob not in self._handled}
+            self._handled |= new.keys()
+            for batch in chunks(list(new.values()), CONCURRENT_VERIFICATIONS_MAX):
+                items += await asyncio.gather(
+                    *(
+                        _verify_and_describe_write(clients, one, self._since_ms, self._names)
+                        for one in batch
+                    )
+                )
+        return [item for item in items if item is not None]
+
+    def _new_envelopes(self, shards: Sequence[ShardInfo]) -> Iterator[ShardEnvelope]:
+        """Yield the envelopes of recent writes. If those of one blob differ, yield each variant."""
+        for info in shards:
+            listed = envelope_of(info)
+            if listed is None or not _is_data_written_since(listed, self._since_ms):
+                continue
+            if (digest := _envelope_digest(listed)) not in self._digests:
+                self._digests.add(digest)
+                yield listed
 
 
 async def _verify_and_describe_write(
@@ -160,31 +203,6 @@ async def _verify_and_describe_write(
             error,
         )
         return None
-
-
-async def _distinct_envelopes(
-    clients: Clients, on_page: Callable[[int], None], since_ms: int, parts: PartCollector | None
-) -> AsyncIterator[list[ShardEnvelope]]:
-    """Yield pages of the distinct envelopes of shards written since `since_ms`.
-
-    If the envelopes of one blob differ, each variant is yielded.
-    """
-    digests: set[bytes] = set()
-    page: list[ShardEnvelope] = []
-    async for node, info, listed in scan_shards(clients.nodes, on_page):
-        if parts is not None:
-            parts.add(node, info, listed)
-        if (
-            not _is_data_written_since(listed, since_ms)
-            or (header := _envelope_digest(listed)) in digests
-        ):
-            continue
-        digests.add(header)
-        page.append(listed)
-        if len(page) == LOOKUPS_AT_ONCE:
-            yield page
-            page = []
-    yield page
 
 
 def _envelope_digest(envelope: ShardEnvelope) -> bytes:

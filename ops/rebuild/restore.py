@@ -5,6 +5,7 @@ writes `m/current`, the cluster map pointer that gateways wait for, last.
 """
 
 import contextlib
+import time
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 from typing import Final
@@ -20,17 +21,18 @@ from gateway.metadata.snapshots import (
     decode_changes,
     is_included_in_snapshot,
 )
+from gateway.metadata.transactions.blob_groups import build_nested_txn
 from ops.errors import OperationFailed, convert_errors
-from ops.keeper.batches import chunks
+from ops.keeper.batches import chunks, run_concurrently
 from ops.keeper.gc.orphan_ledger import accept_orphans_put
 from ops.rebuild.drive_contents import (
     FoundSnapshotParts,
     UnreadableBlob,
-    find_parts_by_blob_id,
     find_snapshot_parts,
     read_snapshot_part,
 )
 from ops.rebuild.plan import RestorePlan, candidate_plans
+from ops.rebuild.scan_position import DELETE_SCAN_POSITION
 from ops.store.metadata_age import read_metadata_state
 from placement.cluster_map import ClusterMap
 from placement.ids import DriveId, Epoch
@@ -48,12 +50,17 @@ from placement.metastore.interface import DeleteRange, Metastore, Put, Range, Tx
 from placement.metastore.pages import iter_pages
 from placement.metastore.transactions import EVERYTHING_AFTER
 from placement.metastore.writes import split_by_weight
+from placement.runtime.supervised_tasks import gather_all
 from storage_node.interface import NodeInterface
-from storage_node.node import Node
 
 BATCH_KEYS = 100
 BATCH_SIZE_BYTES = 512 << 10
 """Batch limits, well below etcd's 128 operations and 1.5 MiB per request."""
+BULK_KEYS = 1792
+"""The most writes that `build_nested_txn` can fit into one transaction."""
+BATCHES_AT_ONCE = 4
+PARTS_AT_ONCE = 8
+REPORT_INTERVAL_SECONDS = 5.0
 RESERVED_KEYS = (CLUSTER, keys.METADATA_REBUILT, keys.MAP_CURRENT)
 """Keys that a restore writes itself. The current map comes last, because gateways wait for it."""
 
@@ -172,42 +179,36 @@ class NewestSnapshot:
         return await read_snapshot_part(part, self.found.holders[part.data.blob], self.nodes)
 
 
-async def find_newest_snapshot_on_node(
-    name: str,
-    node: Node,
+async def find_newest_snapshot(
     nodes: Mapping[str, NodeInterface],
     cluster_id: bytes,
     report: Reporter,
     trusted: Set[DriveId] | None = None,
 ) -> NewestSnapshot:
-    """Find the newest readable snapshot on an in-process node. Raises OperationFailed.
+    """Find the newest readable snapshot on the drives. Raises OperationFailed.
 
-    Parts are first looked up by blob id, and all shards are scanned only if that fails. With
+    Parts are first looked up in the indexes, and all shards are read only if that fails. With
     `trusted`, only a snapshot with a shard on one of those drives counts.
     """
-    marked = (await find_parts_by_blob_id(name, node, cluster_id)).reachable_from(trusted)
-    if marked.parts:
-        with contextlib.suppress(OperationFailed):
-            return await _choose_snapshot(marked, nodes, report)
-    found = (await find_snapshot_parts(nodes, cluster_id, lambda _: None)).reachable_from(trusted)
-    return await _choose_snapshot(found, nodes, report)
 
+    async def search(*, reads_all: bool) -> NewestSnapshot:
+        counted, reported_at = 0, time.monotonic()
 
-async def find_newest_snapshot(
-    nodes: Mapping[str, NodeInterface], cluster_id: bytes, report: Reporter
-) -> NewestSnapshot:
-    """Scan all shards for the newest snapshot that is readable. Raises OperationFailed."""
-    counted = 0
+        def seen(count: int) -> None:
+            nonlocal counted, reported_at
+            counted += count
+            if time.monotonic() - reported_at >= REPORT_INTERVAL_SECONDS:
+                reported_at = time.monotonic()
+                report(f"{counted} shards scanned")
 
-    def seen(count: int) -> None:
-        nonlocal counted
-        before, counted = counted, counted + count
-        if before // 100_000 != counted // 100_000:
-            report(f"{counted} shards scanned")
+        found = await find_snapshot_parts(nodes, cluster_id, seen, reads_all=reads_all)
+        report(f"{counted} shards scanned, {len(found.parts)} snapshot parts found")
+        return await _choose_snapshot(found.reachable_from(trusted), nodes, report)
 
-    found = await find_snapshot_parts(nodes, cluster_id, seen)
-    report(f"{counted} shards scanned, {len(found.parts)} snapshot parts found")
-    return await _choose_snapshot(found, nodes, report)
+    with contextlib.suppress(OperationFailed):
+        return await search(reads_all=False)
+    report("the indexes list no complete snapshot, so the header of every shard is read")
+    return await search(reads_all=True)
 
 
 async def restore(
@@ -254,7 +255,8 @@ async def confirm_rebuild(metastore: Metastore) -> MetadataRebuiltRecord:
     record = decode(MetadataRebuiltRecord, found.value)
     if record.running:
         raise OperationFailed("the rebuild is not finished: run it again")
-    await metastore.txn(Txn((), (DeleteRange(keys.METADATA_REBUILT), accept_orphans_put())))
+    writes = DeleteRange(keys.METADATA_REBUILT), DELETE_SCAN_POSITION, accept_orphans_put()
+    await metastore.txn(Txn((), writes))
     return record
 
 
@@ -262,23 +264,26 @@ async def _choose_snapshot(
     found: FoundSnapshotParts, nodes: Mapping[str, NodeInterface], report: Reporter
 ) -> NewestSnapshot:
     """Choose the best plan whose parts are all readable. Raises OperationFailed."""
+    is_readable: dict[bytes, bool] = {}
+
+    async def check(part: SnapshotPart) -> None:
+        blob = part.data.blob
+        try:
+            decode_changes(await read_snapshot_part(part, found.holders[blob], nodes))
+            is_readable[blob] = True
+        except (UnreadableBlob, RecordError) as error:
+            report(f"part {part.part} of snapshot {part.number} cannot be read: {error}")
+            is_readable[blob] = False
+
     bad: set[bytes] = set()
-    good: set[bytes] = set()
     for plan in candidate_plans(found.parts.values()):
         usable: RestorePlan | None = plan
         for position, part in enumerate(plan.parts):
-            blob = part.data.blob
-            if blob in good:
-                continue
-            try:
-                if blob in bad:
-                    raise UnreadableBlob("an earlier read failed")
-                decode_changes(await read_snapshot_part(part, found.holders[blob], nodes))
-                good.add(blob)
-            except (UnreadableBlob, RecordError) as error:
-                if blob not in bad:
-                    report(f"part {part.part} of snapshot {part.number} cannot be read: {error}")
-                bad.add(blob)
+            if part.data.blob not in is_readable:
+                ahead = plan.parts[position : position + PARTS_AT_ONCE]
+                await gather_all(check(one) for one in ahead if one.data.blob not in is_readable)
+            if not is_readable[part.data.blob]:
+                bad.add(part.data.blob)
                 usable = plan.drop_parts_from(position)
                 break
         if usable is not None:
@@ -304,7 +309,7 @@ async def clear_metadata(metastore: Metastore, kept: Sequence[bytes] = ()) -> No
         + [(prefix, prefix_end(prefix)) for prefix in MEMBERSHIP_PREFIXES]
     )
     for end, after in [*bounds, (EVERYTHING_AFTER, b"")]:
-        async for page in iter_pages(metastore, Range(start, end, BATCH_KEYS, keys_only=True)):
+        async for page in iter_pages(metastore, Range(start, end, BULK_KEYS, keys_only=True)):
             if page.kvs:
                 last = page.kvs[-1].key + b"\x00"
                 await metastore.txn(Txn((), (DeleteRange(start, last),)))
@@ -318,13 +323,15 @@ async def _apply_restore_plan(
     """Restore all but `RESERVED_KEYS`. Return the write count and the cluster map pointer."""
     reserved: dict[bytes, bytes | None] = {}
     count, plan = 0, newest.plan
-    for position, part in enumerate(plan.parts, 1):
-        changes = decode_changes(await newest.read(part))
+    position = 0
+    for parts in chunks(plan.parts, PARTS_AT_ONCE):
+        read = await gather_all(map(newest.read, parts))
+        changes = [change for data in read for change in decode_changes(data)]
         reserved.update((key, value) for key, value in changes if key in RESERVED_KEYS)
         own = [c for c in changes if c[0] not in RESERVED_KEYS and is_included_in_snapshot(c[0])]
         await put_changes(metastore, own)
-        count += len(own)
-        if position % 100 == 0 or position == len(plan.parts):
+        count, position = count + len(own), position + len(parts)
+        if position % (12 * PARTS_AT_ONCE) == 0 or position == len(plan.parts):
             report(f"{position} of {len(plan.parts)} parts applied, {count} writes")
     require_cluster_key(reserved.get(CLUSTER), identity.cluster_key)
     current = reserved.get(keys.MAP_CURRENT)
@@ -363,13 +370,15 @@ def build_snapshot_part_records(plan: RestorePlan, found: FoundSnapshotParts) ->
 
 
 async def put_changes(metastore: Metastore, changes: Sequence[KeyChange]) -> None:
-    """Apply changes in order, in bounded batches. The last change of a key in a batch wins."""
-    for some in chunks(changes, BATCH_KEYS):
-        last = list(dict(some).items())
-        for batch in split_by_weight(
-            last, lambda c: len(c[0]) + len(c[1] or b""), BATCH_SIZE_BYTES
-        ):
-            writes = (
-                DeleteRange(key) if value is None else Put(key, value) for key, value in batch
-            )
-            await metastore.txn(Txn((), tuple(writes)))
+    """Apply the last change of each key, in large concurrent transactions."""
+
+    async def commit(batch: Sequence[KeyChange]) -> None:
+        writes = [DeleteRange(key) if value is None else Put(key, value) for key, value in batch]
+        await metastore.txn(build_nested_txn((), writes))
+
+    batches = [
+        batch
+        for some in chunks(list(dict(changes).items()), BULK_KEYS)
+        for batch in split_by_weight(some, lambda c: len(c[0]) + len(c[1] or b""), BATCH_SIZE_BYTES)
+    ]
+    await run_concurrently(commit, iter(batches), BATCHES_AT_ONCE)

@@ -62,6 +62,7 @@ from storage_node.index.index import (
     decode_entry,
     encode_entry,
 )
+from storage_node.index.run_times import RunTimes
 from storage_node.index.trust import IndexFlusher
 from storage_node.interface import ShardOutcome
 from storage_node.io.blocking_calls import BlockingCallRunner
@@ -121,7 +122,8 @@ class Drive:
             files, root, health, counters, read_calls, self.close_fd_in_thread
         )
         self.file_changes = PendingFileChanges(root, self.reader.fds)
-        flusher = IndexFlusher(files, root, index, self.id, clock)
+        self.run_times = RunTimes(index, run.token, run.began, clock)
+        flusher = IndexFlusher(files, root, index, self.id, clock, self.run_times)
         self.index_writer = IndexWriter(
             files, index, flusher, usage, self.file_changes, health, counters, offload, clock
         )

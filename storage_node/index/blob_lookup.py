@@ -8,6 +8,7 @@ row, so that the thread acquires the GIL only once.
 import asyncio
 import sqlite3
 from collections.abc import Collection
+from typing import Any
 
 from storage_node.index.index import (
     CORRUPTION_ERRORS,
@@ -41,10 +42,16 @@ _SELECT_KEYS_BETWEEN = """
 SELECT count(*), group_concat(iif(length(entry) = 28, hex(key), ''), '')
 FROM (SELECT key, entry FROM shards WHERE key >= ? AND key < ? ORDER BY key LIMIT ?)
 """
+_SELECT_PAGE_END = (
+    "SELECT count(*), max(key) FROM (SELECT key FROM shards WHERE key > ? ORDER BY key LIMIT ?)"
+)
 _SELECT_BY_SUFFIX = """
-SELECT count(*), group_concat(hex(key) || hex(entry), '')
-FROM (SELECT key, entry FROM shards WHERE substr(key, 17 - ?2, ?2) = ?1)
+SELECT count(*), group_concat(hex(key) || hex(entry), '') FROM (
+    SELECT key, entry FROM shards
+    WHERE key > ?1 AND key <= ?2 AND (?4 = 0 OR substr(key, 17 - ?4, ?4) = ?3)
+)
 """
+_AFTER_ALL_KEYS = b"\xff" * (KEY_SIZE_BYTES + 1)
 
 IndexRows = list[tuple[bytes, bytes]]
 
@@ -133,13 +140,30 @@ class BlobLookup:
         async with self._lock:
             return await self._offload(lambda: self._read(_SELECT_AFTER_KEY, key, limit))
 
-    async def find_by_suffix(self, suffix: bytes) -> IndexRows:
-        """Scan the whole index for shards whose blob id ends with `suffix`.
+    async def page_after(
+        self, key: bytes, limit: int, suffix: bytes
+    ) -> tuple[IndexRows, bytes | None, int]:
+        """Return those of about `limit` entries after `key` whose blob id ends with `suffix`.
 
-        Changes not yet written back are ignored. Raises IndexDamaged.
+        Also returns the last key passed, or None at the end, and the number of keys passed. Raises
+        IndexDamaged.
         """
+
+        def read() -> tuple[IndexRows, bytes, int]:
+            count, last = self._query_row(_SELECT_PAGE_END, key, limit)
+            end = last if count == limit else _AFTER_ALL_KEYS
+            if not isinstance(end, bytes) or end <= key:
+                raise IndexDamaged("its keys are out of order")
+            return self._read(_SELECT_BY_SUFFIX, key, end, suffix, len(suffix)), end, count
+
         async with self._lock:
-            return await self._offload(lambda: self._read(_SELECT_BY_SUFFIX, suffix, len(suffix)))
+            recent = self._index.unwritten_changes_between(key + b"\x00", _AFTER_ALL_KEYS)
+            stored, end, count = await self._offload(read)
+        rows = dict(stored) | {
+            one: entry for one, entry in recent.items() if one <= end and one[:-1].endswith(suffix)
+        }
+        found = sorted([row for row in rows.items() if row[1]])
+        return found, None if end == _AFTER_ALL_KEYS else end, count
 
     def _read(self, statement: str, *parameters: object) -> IndexRows:
         data = self._query_concatenated_rows(statement, _ROW_SIZE_BYTES, *parameters)
@@ -152,19 +176,22 @@ class BlobLookup:
         self, statement: str, size_bytes: int, *parameters: object
     ) -> bytes:
         """Run a query and return its rows concatenated. Each row must have `size_bytes` bytes."""
+        count, text = self._query_row(statement, *parameters)
+        data = bytes.fromhex(text or "")
+        if len(data) != count * size_bytes:
+            raise IndexDamaged("an index entry is malformed")
+        return data
+
+    def _query_row(self, statement: str, *parameters: object) -> Any:
         try:
             if self._connection is None:
                 self._connection = open_reader(self._index.path)
-            count, text = self._connection.execute(statement, parameters).fetchone()
+            return self._connection.execute(statement, parameters).fetchone()
         except CORRUPTION_ERRORS as error:
             raise IndexDamaged(str(error)) from error
         finally:
             if self.is_closed:  # keep no file open on a disk that may be unmounted
                 self._disconnect()
-        data = bytes.fromhex(text or "")
-        if len(data) != count * size_bytes:
-            raise IndexDamaged("an index entry is malformed")
-        return data
 
     async def close(self) -> None:
         """Close the connection. Lookups that are still queued leave no connection open."""

@@ -445,6 +445,14 @@ class ShardIndex:
         rows = self._execute_sql("SELECT value FROM meta WHERE name = ?", (name,))
         return rows[0][0] if rows else None
 
+    def read_meta(self, name: str) -> bytes | None:
+        """Return a committed value from the `meta` table, or None. Thread-safe."""
+        try:
+            row = self._reader.execute("SELECT value FROM meta WHERE name = ?", (name,)).fetchone()
+        except CORRUPTION_ERRORS as error:
+            raise IndexDamaged(str(error)) from error
+        return None if row is None else row[0]
+
     def set_meta(self, name: str, value: bytes) -> None:
         """Write a value to the `meta` table immediately. Raises IndexDamaged and IndexFull."""
         self._execute_sql(_SET_META, (name, value))

@@ -19,6 +19,7 @@ from placement.ids import DriveId
 from placement.runtime.clock import Clock
 from storage_node.formats.layout import INDEX_NAME
 from storage_node.index.index import IndexDamaged, IndexFull, ShardIndex
+from storage_node.index.run_times import RunTimes
 from storage_node.io.files import FileLayer, FileStatus
 
 FLUSH_INTERVAL_SECONDS = 4.0
@@ -91,8 +92,15 @@ class IndexFlusher:
     """Flushes one drive's index. Use it only from the thread that saves the index's changes."""
 
     def __init__(
-        self, files: FileLayer, root: str, index: ShardIndex, drive: DriveId, clock: Clock
+        self,
+        files: FileLayer,
+        root: str,
+        index: ShardIndex,
+        drive: DriveId,
+        clock: Clock,
+        run_times: RunTimes,
     ) -> None:
+        self._run_times = run_times
         self._files = files
         self._path = f"{root}/{INDEX_NAME}"
         self._index = index
@@ -108,6 +116,7 @@ class IndexFlusher:
         IndexFull.
         """
         index = self._index
+        self._run_times.save()
         if boot is not None:
             mark_index_valid_until_reboot(index, boot, self._drive)
         if not index.has_ordered_writes:

@@ -18,6 +18,7 @@ from storage_node.interface import (
     DriveArrivals,
     DriveKeys,
     DriveReport,
+    FoundShards,
     GetShardRequest,
     NodeStats,
     NodeTooOld,
@@ -26,6 +27,7 @@ from storage_node.interface import (
     ShardId,
     ShardInfo,
     ShardOutcome,
+    ShardSearch,
     StagedShard,
     Superseded,
 )
@@ -43,6 +45,7 @@ _decode_shard_infos: MessageDecoder[list[wire.InfoTuple]] = MessageDecoder(list[
 _decode_located_shards: MessageDecoder[list[list[wire.InfoTuple]]] = MessageDecoder(
     list[list[wire.InfoTuple]]
 )
+_decode_found_shards: MessageDecoder[wire.SearchResponse] = MessageDecoder(wire.SearchResponse)
 _decode_holders: MessageDecoder[wire.HoldersResponse] = MessageDecoder(wire.HoldersResponse)
 _decode_arrivals: MessageDecoder[list[DriveArrivals]] = MessageDecoder(list[DriveArrivals])
 _decode_drive_keys: MessageDecoder[list[DriveKeys]] = MessageDecoder(list[DriveKeys])
@@ -393,6 +396,13 @@ class NodeClient:
             timeout_seconds=SLOW_TIMEOUT_SECONDS,
         )
         return tuple([wire.info_from_wire(info) for info in _decode_shard_infos(reply.header)])
+
+    async def search(self, search: ShardSearch) -> FoundShards:
+        reply = await self._call(NodeVerb.SEARCH, wire.encode(search), background=True)
+        shards, after, passed, is_complete = _decode_found_shards(reply.payload)
+        return FoundShards(
+            tuple([wire.info_from_wire(info) for info in shards]), after, passed, is_complete
+        )
 
     async def scrub(self, drive: DriveId, request: ScrubRequest) -> ScrubResult:
         reply = await self._call(NodeVerb.SCRUB, wire.encode((drive, request)), background=True)

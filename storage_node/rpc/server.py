@@ -16,6 +16,7 @@ from storage_node.interface import (
     GetShardRequest,
     ShardId,
     ShardOutcome,
+    ShardSearch,
     StagedShard,
 )
 from storage_node.node import Node
@@ -23,6 +24,7 @@ from storage_node.rpc import wire
 from storage_node.rpc.wire import MessageDecoder, NodeErrorCode, NodeVerb
 from storage_node.scrub_step import ScrubRequest
 from storage_node.scrubber import DriveScrubber
+from storage_node.shard_search import search_shards
 
 _decode_put_request: MessageDecoder[wire.PutMessage] = MessageDecoder(wire.PutMessage)
 _decode_open_request: MessageDecoder[wire.OpenMessage] = MessageDecoder(wire.OpenMessage)
@@ -50,6 +52,7 @@ _decode_delete_surplus_request: MessageDecoder[wire.DeleteSurplusMessage] = Mess
     wire.DeleteSurplusMessage
 )
 _decode_list_request: MessageDecoder[wire.ListMessage] = MessageDecoder(wire.ListMessage)
+_decode_search_request: MessageDecoder[ShardSearch] = MessageDecoder(ShardSearch)
 _decode_shard_id: MessageDecoder[wire.ShardTuple] = MessageDecoder(wire.ShardTuple)
 _decode_drive_ids: MessageDecoder[list[DriveId]] = MessageDecoder(list[DriveId])
 _decode_drive_id: MessageDecoder[DriveId] = MessageDecoder(DriveId)
@@ -85,6 +88,7 @@ def build_node_rpc_handlers(node: Node) -> Mapping[int, Handler]:
         NodeVerb.BEGIN_RANGE_TERM: _with_error_frames(handlers.begin_range_term),
         NodeVerb.DELETE_SURPLUS: _with_error_frames(handlers.delete_surplus),
         NodeVerb.LIST: _with_error_frames(handlers.list),
+        NodeVerb.SEARCH: _with_error_frames(handlers.search),
         NodeVerb.SCRUB: _with_error_frames(handlers.scrub),
         NodeVerb.REPORT_DAMAGE: _with_error_frames(handlers.report_damage),
         NodeVerb.DAMAGED: _with_error_frames(handlers.damaged),
@@ -296,6 +300,12 @@ class _NodeHandlers:
         after = ShardId(BlobId(blob), index) if blob else None
         infos = await self._node.list(DriveId(drive), after, limit)
         request.reply(wire.encode([wire.info_to_wire(info) for info in infos]))
+
+    async def search(self, request: Request) -> None:
+        found = await search_shards(self._node, _decode_search_request(request.header))
+        shards = [wire.info_to_wire(info) for info in found.shards]
+        response = shards, found.after, found.passed, found.is_index_complete
+        request.reply(wire.encode(None), [wire.encode(response)])
 
     async def scrub(self, request: Request) -> None:
         drive, step = _decode_scrub_request(request.header)

@@ -64,6 +64,7 @@ class NodeVerb(IntEnum):
     SHARD_KEYS = 21
     BEGIN_RANGE_TERM = 22
     ARRIVALS = 23
+    SEARCH = 27
     CLIENT_READS = 30
     """Names the drives that a gateway has just read directly (see `direct_read_notices`)."""
     SCRUB = 31
@@ -117,6 +118,8 @@ ListMessage = tuple[bytes, bytes, int, int]
 
 InfoTuple = tuple[bytes, bytes, int, int, bytes, float]
 """A `ShardInfo` on the wire: (drive, blob, index, length, envelope, age in seconds)."""
+SearchResponse = tuple[list[InfoTuple], bytes | None, int, bool]
+"""A `FoundShards` on the wire. It is sent as the payload."""
 HoldersResponse = list[tuple[bytes, bytes]]
 """A HOLDERS response: pairs of a drive id and the concatenated index keys of its shards."""
 ReportsMessage = int | None

@@ -80,7 +80,7 @@ def test_verbs_and_outcomes_keep_their_numbers() -> None:
         "STATS": 14, "PUT_AND_COMMIT": 15, "BEGIN_TERM": 16, "DELETE_SURPLUS": 17,
         "ADOPT": 18, "HOLDERS": 19, "HOLDERS_ON": 20, "SHARD_KEYS": 21, "BEGIN_RANGE_TERM": 22,
         "ARRIVALS": 23, "CLIENT_READS": 30, "SCRUB": 31, "ECHO": 32, "TIME_FLUSH": 33,
-        "WAIT_FOR_TROUBLE": 40,
+        "WAIT_FOR_TROUBLE": 40, "SEARCH": 27,
     }  # fmt: skip
     assert {outcome.name: outcome.value for outcome in ShardOutcome} == {
         "STORED": 0, "DRIVE_FAILED": 1, "DRIVE_FULL": 2, "MISSING": 3, "DAMAGED": 4, "DONE": 5,

@@ -220,8 +220,8 @@ def list_or_restore_orphans(
 
     Only objects written since `since_ms` count. The default is the time of the rebuilt metadata.
     """
-    from ops.rebuild.drive_contents import PartCollector, count_shards
-    from ops.rebuild.newer_records import find_missing_records
+    from ops.rebuild.drive_contents import count_shards
+    from ops.rebuild.newer_records import find_earlier_parts, find_missing_records
     from ops.rebuild.newer_shards import UnrecordedWrite, find_unrecorded_writes, recover_writes
     from ops.rebuild.served_node import wait_for_recovery
     from ops.rebuild.targets import connect_store
@@ -243,10 +243,9 @@ def list_or_restore_orphans(
             shards = await count_shards(clients.nodes)
             _print_progress(f"scanning {shards:,} shards")
             state = await read_metadata_state(clients.metastore) if since_ms is None else None
-            parts = PartCollector(state.record.cluster_id) if state else None
             with ProgressDisplay() as display:
                 on_scanned = partial(_update_scan_progress, display, counts, shards)
-                async for item in find_unrecorded_writes(clients, on_scanned, since_ms, parts):
+                async for item in find_unrecorded_writes(clients, on_scanned, since_ms):
                     if only and f"{item.bucket}/{item.key}" not in only:
                         continue
                     counts.found += 1
@@ -259,10 +258,9 @@ def list_or_restore_orphans(
                 counts.skipped += bool(skip_reason)
                 counts.restored += not skip_reason
                 _print_object(item.to_json() | {"refused": skip_reason}, as_json=as_json)
-            if state and parts:
-                for record in await find_missing_records(
-                    clients, state, parts.result(), report_gap
-                ):
+            if state:
+                parts = await find_earlier_parts(clients, state)
+                for record in await find_missing_records(clients, state, parts, report_gap):
                     if not only or f"{record.bucket}/{record.key}" in only:
                         counts.found += 1
                         counts.skipped += 1

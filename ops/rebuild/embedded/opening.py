@@ -231,7 +231,7 @@ async def _restore_from_drives(
     # Imported here because few starts need these modules.
     from ops.rebuild.drive_contents import UnreadableBlob
     from ops.rebuild.embedded.from_drives import apply_snapshot_to_draft, read_draft_map
-    from ops.rebuild.restore import find_newest_snapshot_on_node
+    from ops.rebuild.restore import find_newest_snapshot
     from ops.rebuild.served_node import wait_for_recovery
 
     report_progress = progress_reporter(settings)
@@ -251,8 +251,8 @@ async def _restore_from_drives(
         await wait_for_recovery(nodes, report_progress)
         reports = {report.path: report for report in node.reports()}
         try:
-            newest = await find_newest_snapshot_on_node(
-                next(iter(nodes)), node, nodes, settings.cluster_id, report_progress, trusted
+            newest = await find_newest_snapshot(
+                nodes, settings.cluster_id, report_progress, trusted
             )
         except OperationFailed as error:
             if await _restore_from_log(settings, path, drives, drives_mark):

@@ -18,12 +18,14 @@ from storage_node.interface import (
     DriveCondition,
     DriveKeys,
     DriveReport,
+    FoundShards,
     GetShardRequest,
     PutShardRequest,
     ShardHolder,
     ShardId,
     ShardInfo,
     ShardOutcome,
+    ShardSearch,
     StagedShard,
     Superseded,
 )
@@ -270,6 +272,16 @@ class MemoryNode:
             for shard, (body, envelope) in found
             if (shard.blob, shard.index) > start
         )[:limit]
+
+    async def search(self, search: ShardSearch) -> FoundShards:
+        self._called("search")
+        stored = self.drives[search.drive].shards
+        shards = tuple(
+            ShardInfo(search.drive, shard, len(body), envelope, 0.0)
+            for shard, (body, envelope) in stored.items()
+            if shard.blob.endswith(search.suffix)
+        )
+        return FoundShards(shards, None, len(stored))
 
     async def scrub(self, drive: DriveId, request: ScrubRequest) -> ScrubResult:
         self._called("scrub")

@@ -13,7 +13,14 @@ from gateway.metadata.snapshots import PART_KIND_PAGES, SnapshotPart
 from ops.rebuild.drive_contents import find_snapshot_parts
 from placement.ids import BlobId, DriveId
 from storage_node.formats.shard import ShardEnvelope, encode_envelope
-from storage_node.interface import DriveCondition, DriveReport, NodeInterface, ShardId, ShardInfo
+from storage_node.interface import (
+    DriveCondition,
+    DriveReport,
+    NodeInterface,
+    NodeTooOld,
+    ShardId,
+    ShardInfo,
+)
 
 CLUSTER = b"c" * 16
 BLOB = b"b" * 16
@@ -52,6 +59,9 @@ class Drives:
             DriveReport(drive, "/d", DriveCondition.UP, 1 << 30, 1 << 30, 1, 0, 0)
             for drive in self._shards
         )
+
+    async def search(self, search: object) -> None:
+        raise NodeTooOld("this node can only list")
 
     async def list(
         self, drive: DriveId, after: ShardId | None, limit: int
