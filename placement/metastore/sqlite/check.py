@@ -49,6 +49,8 @@ SAVE_INTERVAL_SECONDS = 10.0
 _UNSAVED_RANGES_MAX = 512
 _OFFLINE_BATCH_ROWS = 4096
 _PAUSE_SECONDS = 0.001
+_CREDIT_SECONDS = 1.0
+"""A check may use the unused share of this much past time, so that a short one never waits."""
 
 
 class IncrementalRowScan:
@@ -125,6 +127,7 @@ class RowVerifier:
         self._revision = revision
         self._running: tuple[IncrementalRowScan, KeyRange, sqlite3.Connection] | None = None
         self._lock = asyncio.Lock()
+        self._rest_until = float("-inf")
         self._known_rows = self._ranges.count_rows()
         self._changes_since_routine = 0
         self.rows_checked = 0
@@ -230,8 +233,9 @@ class RowVerifier:
             except sqlite3.Error:
                 self.close()
                 raise
-            elapsed = self._now() - at
-            await asyncio.sleep(elapsed * (1 / share - 1) if has_read else _PAUSE_SECONDS)
+            now = self._now()
+            self._rest_until = max(self._rest_until, at - _CREDIT_SECONDS) + (now - at) / share
+            await asyncio.sleep(max(self._rest_until - now, 0 if has_read else _PAUSE_SECONDS))
 
     def _begin_scan(self, one: KeyRange) -> None:
         self._running = (
