@@ -37,7 +37,8 @@
     h/sweep/suspect/<blob 16>       suspected orphans that are not quarantined yet
     h/sweep/later[<count 8>]        position and results of an unfinished `rebuild later`
     h/aside/<blob 16>               when an orphan was quarantined
-    h/lifecycle                     progress of applying lifecycle rules
+    h/lifecycle                     progress of applying lifecycle rules (…/transitions: of those)
+    h/lifecycle/due/<e|t>[<bucket 8>]  when key ranges are due for expirations or transitions
     h/usage                         a revision at which the published usage of buckets was correct
     h/existing/<bucket 8><0xfe><id 8>  progress of queueing existing versions for a destination
     h/report/<bucket 8><id>         progress of a configuration's latest S3 Inventory report
@@ -126,6 +127,9 @@ SUSPECTED_ORPHANS = SWEEP + b"/suspect/"
 LATER_SCAN = SWEEP + b"/later"
 QUARANTINE = b"h/aside/"
 LIFECYCLE = b"h/lifecycle"
+TRANSITION_POSITION = LIFECYCLE + b"/transitions"
+EXPIRATION_SCHEDULE = LIFECYCLE + b"/due/e"
+TRANSITION_SCHEDULE = LIFECYCLE + b"/due/t"
 USAGE_CHECKPOINT = b"h/usage"
 BACKFILLS = b"h/existing/"
 INVENTORY_REPORTS = b"h/report/"

@@ -33,6 +33,8 @@ _JOB_LABELS: Final = {
     "scrub": "integrity check",
     "snapshot": "metadata copy",
     "lifecycle": "lifecycle rules",
+    "transitions": "lifecycle transitions",
+    "lifecycle-changes": "lifecycle due dates",
     "inventories": "inventory reports",
     "accounting": "bucket sizes",
     "bucket-history": "bucket history",

@@ -390,6 +390,8 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     drive_watch: JobStatus | None = msgspec.field(default=None, name="drive watch")
     elections: JobStatus | None = None
     garbage_count: JobStatus | None = msgspec.field(default=None, name="garbage-count")
+    transitions: JobStatus | None = None
+    lifecycle_changes: JobStatus | None = msgspec.field(default=None, name="lifecycle-changes")
 
     def items(self) -> Iterator[tuple[str, JobStatus]]:
         """Yield the name in JSON and the status of each job that is present."""

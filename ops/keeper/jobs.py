@@ -10,6 +10,7 @@ from ops.config.process_settings import NO_ENCRYPTION, EncryptionSettings
 from ops.keeper.bucket_history.job import BucketHistoryJob
 from ops.keeper.bucket_history.rewind import POLL_SECONDS as REWIND_POLL_SECONDS
 from ops.keeper.bucket_history.rewind import Rewinder
+from ops.keeper.buckets import lifecycle_schedule
 from ops.keeper.buckets.accounting import QUOTA_PUBLISH_INTERVAL_SECONDS, BucketAccounting
 from ops.keeper.buckets.inventory_schedule import InventoryReports
 from ops.keeper.buckets.lifecycle import Lifecycle
@@ -222,6 +223,7 @@ class BackgroundJobs:
             *self._reclaiming_jobs(),
             *self._checking_jobs(),
             *self._delivery_jobs(),
+            *self._lifecycle_jobs(),
             *self._bucket_jobs(),
         ]
 
@@ -415,20 +417,39 @@ class BackgroundJobs:
             ),
         ]
 
-    def _bucket_jobs(self) -> list[Job]:
-        lifecycle, history, reports = self.lifecycle, self.bucket_history, self.inventories
-        idle_without, with_rate = self._build_idle_check, self._estimates.with_rate
+    def _lifecycle_jobs(self) -> list[Job]:
+        lifecycle, transitions = self.lifecycle, self.lifecycle.transitions
+        counts, with_rate = lifecycle.progress, self._estimates.with_rate
         return [
             Job(
                 "lifecycle",
                 lifecycle.work,
                 lifecycle.every_seconds,
                 cost=Cost.MEDIUM,
-                status=lambda: with_rate(
-                    lifecycle.progress, "records", lifecycle.progress.processed_record_count
-                ),
-                progress=lambda: lifecycle.progress.processed_record_count,
+                drop=lifecycle.forget,
+                status=lambda: with_rate(counts, "records", counts.processed_record_count),
+                progress=lambda: counts.processed_record_count,
             ),
+            Job(
+                "transitions",
+                transitions.work,
+                lifecycle.every_seconds,
+                election="lifecycle",
+                drop=transitions.forget,
+            ),
+            Job(
+                "lifecycle-changes",
+                self._follow_lifecycle_changes,
+                lifecycle_schedule.FOLLOW_SECONDS,
+                is_idle=lambda _: not (lifecycle.has_schedule or transitions.has_schedule),
+                election="lifecycle",
+            ),
+        ]
+
+    def _bucket_jobs(self) -> list[Job]:
+        history, reports = self.bucket_history, self.inventories
+        idle_without, with_rate = self._build_idle_check, self._estimates.with_rate
+        return [
             Job(
                 "bucket-history",
                 history.work,
@@ -582,9 +603,16 @@ class BackgroundJobs:
     async def _snapshot_metadata(self) -> bool:
         """Snapshot the metadata to the drives, unless they already hold a newer copy."""
         await self.guard.refresh()
-        # Under `serve`, every commit writes to the drives.
-        is_resting = self._clients.machine is not None and self._should_drives_idle()
-        return not self.guard.is_behind and await self.snapshot.work(checkpoints=not is_resting)
+        return not self.guard.is_behind and await self.snapshot.work(checkpoints=self._may_commit())
+
+    async def _follow_lifecycle_changes(self) -> None:
+        for rules in (self.lifecycle, self.lifecycle.transitions):
+            if rules.has_schedule:
+                await rules.follow_changes(checkpoints=self._may_commit())
+
+    def _may_commit(self) -> bool:
+        """Return whether routine commits are welcome. Under `serve`, each writes to the drives."""
+        return self._clients.machine is None or not self._should_drives_idle()
 
     def _build_idle_check(
         self,

@@ -89,7 +89,7 @@ def objects_move(world: World) -> None:
 
     def init_with_short_days(self: Lifecycle, *arguments: Any) -> None:
         begin(self, *arguments)
-        self._day_ms, self.every_seconds = DAY_MS, 1.0
+        self._context.day_ms, self.every_seconds = DAY_MS, 1.0
 
     async def swap_and_count(self: ObjectReencoder, *arguments: Any) -> bool:
         done = await swap(self, *arguments)

@@ -12,7 +12,7 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.metadata.buckets.notifications import pack_notifications
 from gateway.metadata.records import encode
-from ops.keeper.buckets import lifecycle
+from ops.keeper.buckets import lifecycle_pass
 from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.job_status import LifecycleStatus
 from placement.metastore.interface import Put, Range, RangeResult, Txn, TxnResult, prefix_end
@@ -80,7 +80,7 @@ class Bucket(Rig):
 async def test_only_records_under_the_rules_prefixes_are_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(lifecycle, "PAGE_RECORDS", 2)
+    monkeypatch.setattr(lifecycle_pass, "PAGE_RECORDS", 2)
     expiring = ["log", "log/1", "log/2", "log/old/1", "logs", "n\x00", "n\x00a", "é1"]
     staying = ["a", "lo", "loh", "n", "n\x01", "off/1", "uploads/1", "ê"]
     bucket = Bucket()

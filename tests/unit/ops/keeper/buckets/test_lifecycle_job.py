@@ -13,7 +13,7 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.metadata.records import BucketRecord
 from ops.config.environment import LIFECYCLE_DAY_SECONDS
-from ops.keeper.buckets import lifecycle
+from ops.keeper.buckets import lifecycle_due, lifecycle_pass
 from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.repair.scheme_change import ObjectReencoder
 from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS
@@ -219,8 +219,8 @@ async def test_repeatedly_interrupted_pass_reaches_the_last_buckets(
     """A pass resumes after an outage or a leader change instead of restarting at the first
     bucket.
     """
-    monkeypatch.setattr(lifecycle, "PAGE_RECORDS", 2)
-    monkeypatch.setattr(lifecycle, "CHECKPOINT_INTERVAL_SECONDS", 0.0)
+    monkeypatch.setattr(lifecycle_pass, "PAGE_RECORDS", 2)
+    monkeypatch.setattr(lifecycle_pass, "CHECKPOINT_INTERVAL_SECONDS", 0.0)
     rule = LifecycleRule(id="r", enabled=True, noncurrent_days=1, noncurrent_kept=1)
     rules = pack_lifecycle((rule,))
 
@@ -294,7 +294,7 @@ async def test_unexpected_error_in_one_bucket_does_not_block_others(
             raise KeyError(key)
         return current_expiry(rules, key, **more)
 
-    monkeypatch.setattr(lifecycle, "current_expiry", evaluate_or_fail)
+    monkeypatch.setattr(lifecycle_due, "current_expiry", evaluate_or_fail)
     rig = Rig()
     await rig.ready("one")
     await rig.metadata.create_bucket("two", OWNER, "us-east-1")

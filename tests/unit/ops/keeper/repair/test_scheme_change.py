@@ -84,8 +84,9 @@ def lifecycle_job(service: Service, live_drives: int = 6) -> Lifecycle:
 
 async def run_full_pass(job: Lifecycle, service: Service) -> None:
     service.rig.clock.wall_ms += 2_000
-    while await job.work():
-        pass
+    for rules in (job, job.transitions):
+        while await rules.work():
+            pass
 
 
 def envelope_records(service: Service, blob: bytes) -> list[ObjectRecord]:
