@@ -7,7 +7,7 @@ therefore listed separately, and recovered only at an operator's request.
 import asyncio
 import itertools
 import logging
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
@@ -109,7 +109,7 @@ class UnrecordedWrite:
 
 async def find_unrecorded_writes(
     clients: Clients, on_page: Callable[[int], None], since_ms: int | None = None
-) -> AsyncIterator[UnrecordedWrite]:
+) -> AsyncGenerator[UnrecordedWrite, None]:
     """Yield the unreferenced objects and parts written since `since_ms`, in no order.
 
     The default is the time of the rebuilt metadata; OperationFailed is raised if there is none.

@@ -67,7 +67,7 @@ class ScanPosition:
             return []
         saved = try_decode(SavedScan, stored[0])
         ids = b"".join([kv.value for kv in stored[1:]])
-        expected = self._incarnation, self._since_ms, len(ids) / _BLOB_SIZE_BYTES
+        expected = self._incarnation, self._since_ms, len(ids) // _BLOB_SIZE_BYTES
         if saved is None or (saved.incarnation, saved.since_ms, saved.blob_count) != expected:
             await self.delete()
             return []

@@ -48,6 +48,11 @@ def await_count(store, objects):
     eventually(lambda: counts() == [objects], 60)
 
 
+def has_logged(store, text):
+    store.read(0)
+    return text in store.output
+
+
 def test_restarts_neither_rewrite_the_snapshot_nor_recount(tmp_path):
     store = StoreProcess(
         tmp_path / "store", ("--drives", "1", "--workers", "1", "--log-level", "info")
@@ -65,7 +70,7 @@ def test_restarts_neither_rewrite_the_snapshot_nor_recount(tmp_path):
             store.start()
             assert await_copy(store) == first
             await_count(store, count)
-            eventually(lambda: store.read(0.1) or "continuing the usage" in store.output, 30)
+            eventually(lambda: has_logged(store, "continuing the usage"), 30)
             assert "continuing the usage counts of 1 of 1 buckets" in store.output
 
         # The continued snapshot is complete.

@@ -4,6 +4,7 @@ import asyncio
 import os
 from contextlib import aclosing, asynccontextmanager
 from types import SimpleNamespace
+from typing import Any
 
 import msgspec
 import pytest
@@ -16,6 +17,7 @@ from ops.rebuild.drive_scan import ShardFilter, scan_drives
 from ops.rebuild.newer_shards import find_unrecorded_writes
 from ops.rebuild.restore import put_changes
 from ops.rebuild.served_node import serve_node_on_private_socket
+from placement.ids import BucketId
 from placement.metastore.interface import Put, Range, Txn
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node import shard_search
@@ -78,7 +80,7 @@ class Machine:
                 owner="o", group=blob, size_bytes=1, etag=b"e", commit_id=b"c", data=data,
                 modified_ms=now_ms,
             )  # fmt: skip
-            owner = keys.current_object_key(b"b" * 8, blob.hex().encode())
+            owner = keys.current_object_key(BucketId(b"b" * 8), blob.hex().encode())
             envelope = ShardEnvelope(blob, blob, 0, 1, 0, 1 << 20, 1, owner, encode(record), now_ms)
             drive = drives[number % len(drives)]
             puts.append(PutShardRequest(drive, blob, 0, encode_envelope(envelope), 0, 9))
@@ -179,14 +181,15 @@ async def test_an_interrupted_search_for_later_objects_continues(
     machine, monkeypatch, is_same_rebuild
 ):
     monkeypatch.setattr(scan_position, "SAVE_INTERVAL_SECONDS", 0.0)
-    metastore, passed = MemoryMetastore(SystemClock()), []
+    metastore = MemoryMetastore(SystemClock())
+    passed: list[int] = []
     rebuilt = MetadataRebuiltRecord(running=False, incarnation=2, as_of_ms=10**9)
     await metastore.txn(Txn((), (Put(keys.METADATA_REBUILT, encode(rebuilt)),)))
     async with machine.running():
         blobs = await machine.put(200)
     async with machine.running():
         nodes = {"n": machine.client}
-        clients = SimpleNamespace(metastore=metastore, nodes=nodes, clock=machine.true_clock)
+        clients: Any = SimpleNamespace(metastore=metastore, nodes=nodes, clock=machine.true_clock)
         async with aclosing(find_unrecorded_writes(clients, passed.append)) as items:
             async for _ in items:
                 if sum(passed) > 120:

@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections import Counter
+from typing import Any
 
 import msgspec
 import pytest
@@ -63,7 +64,8 @@ class Store(Rig):
 
     def __init__(self, *, skips=True):
         super().__init__()
-        self.skips, self.mover = skips, Relabeler(self.memory)
+        self.skips = skips
+        self.mover: Any = Relabeler(self.memory)
         self.restart()
 
     def restart(self):

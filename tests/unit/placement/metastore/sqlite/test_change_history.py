@@ -69,7 +69,7 @@ async def test_a_watch_survives_a_burst_that_exceeds_the_memory(tmp_path):
         written = [b"k%04d" % number for number in range(5000)]
         for at in range(0, len(written), 100):
             await write(store, *(Put(key, b"") for key in written[at : at + 100]), Put(b"z", b""))
-        seen = []
+        seen: list[bytes] = []
         while len(seen) < len(written):
             seen += [event.kv.key for event in (await anext(watch)).events]
         assert seen == written
@@ -80,6 +80,7 @@ async def test_a_watch_survives_a_burst_that_exceeds_the_memory(tmp_path):
 
 def write_as_an_earlier_release(connection):
     header = read_header(connection)
+    assert header is not None
     write_header(connection, header._replace(revision=header.revision + 1))
 
 

@@ -88,6 +88,7 @@ async def test_a_lost_row_never_lets_a_claim_succeed(tmp_path, lost, is_checked)
     store = opened(tmp_path)
     metastore = for_deleting_jobs(store) if is_checked else store
     txn = await claim(metastore, GROUP, key_of(700), now_ms=0)
+    assert txn is not None
     if is_checked:
         with pytest.raises(MetastoreUnavailable, match="missing"):
             await metastore.txn(txn)
