@@ -39,6 +39,7 @@ _SCHEMA = (
     "CREATE INDEX IF NOT EXISTS merged_changes ON changes(after) WHERE is_merged",
 )
 _SELECT = "SELECT after, before, end_bytes, is_merged, checksum, data FROM changes"
+_SELECT_END = "SELECT after, end_bytes FROM changes ORDER BY after DESC LIMIT 1"
 _LAST_EXPIRED = (
     "SELECT max(after) FROM (SELECT after, end_bytes FROM changes ORDER BY after LIMIT ?)"
     " WHERE end_bytes <= ? OR (end_bytes <= ? AND after <= ?)"
@@ -91,15 +92,14 @@ class ChangeHistory:
         self.needed_after: int | None = None
         """The changes after this revision do not expire by age."""
         try:
-            row = connection.execute(f"{_SELECT} ORDER BY after DESC LIMIT 1").fetchone()
-            if row is None:
-                return
-            if (last := _Commit(*row).verified()).after == revision:
-                self._end_bytes = last.end_bytes
-                return
+            row = connection.execute(_SELECT_END).fetchone()
         except RowDamaged as error:
-            _log.warning("%s; the history is discarded", error)
-        self.clear()
+            _log.warning("%s; the history of changes is discarded", error)
+            row = 0, 0
+        if row is not None and row[0] == revision and isinstance(row[1], int):
+            self._end_bytes = row[1]
+        elif row is not None:
+            self.clear()
 
     def clear(self) -> None:
         self._connection.execute("DELETE FROM changes")
