@@ -4,7 +4,7 @@ They are kept in memory and bounded by count and size. Evicted revisions count a
 """
 
 import asyncio
-from bisect import bisect_left
+from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
 from typing import NamedTuple
@@ -25,6 +25,7 @@ Only background jobs watch those, for example to copy the metadata to the drives
 _BATCH_EVENTS_MAX = 1000
 _BATCH_SIZE_BYTES_MAX = 4 << 20
 _CHANGE_OVERHEAD_BYTES = 300
+_INSERTED_KEYS_MAX = 200
 
 
 class KeyChangeStates(NamedTuple):
@@ -41,6 +42,33 @@ class _Entry(NamedTuple):
     size_bytes: int
 
 
+class PastKeys:
+    """The state at `revision` of the keys that changed between then and `present`."""
+
+    def __init__(self, revision: int) -> None:
+        self.revision = self.present = revision
+        self.states: dict[bytes, KeyValue | None] = {}
+        self._existing: list[bytes] = []
+        """Those of the keys that existed at `revision`, in order."""
+
+    def extend(self, later: dict[bytes, KeyValue | None], present: int) -> None:
+        """Add the keys that changed up to the new `present`, given their states at the old one."""
+        new = {key: kv for key, kv in later.items() if key not in self.states}
+        self.states |= new
+        self.present = present
+        existing = [key for key, kv in new.items() if kv is not None]
+        if len(existing) > _INSERTED_KEYS_MAX:
+            self._existing = sorted(self._existing + existing)
+        else:
+            for key in existing:
+                insort(self._existing, key)
+
+    def first_from(self, start: bytes, count: int) -> list[KeyValue]:
+        """Return the first `count` of these keys from `start` on that existed at `revision`."""
+        at = bisect_left(self._existing, start)
+        return [kv for key in self._existing[at : at + count] if (kv := self.states[key])]
+
+
 class RecentRevisions:
     """Stores the changes of each recent revision. `floor` is the oldest readable revision."""
 
@@ -53,6 +81,7 @@ class RecentRevisions:
         self._size_bytes = 0
         self._changes_max = changes_max
         self._size_bytes_max = size_bytes_max
+        self._past: PastKeys | None = None
 
     def append(self, revision: int, changes: Iterable[KeyChangeStates]) -> None:
         """Record a revision's changes, evicting the oldest revisions to stay within limits."""
@@ -81,6 +110,7 @@ class RecentRevisions:
             self._changes -= len(entry.changes)
             self._size_bytes -= entry.size_bytes
         self.floor = min(self.floor, revision)
+        self._past = None
 
     def undo(self, revision: int, present: int) -> dict[bytes, KeyValue | None]:
         """Return the state at `revision` of every key that changed between then and `present`.
@@ -94,6 +124,16 @@ class RecentRevisions:
             if entry.revision <= present:
                 for change in reversed(entry.changes):
                     past[change.key] = change.before
+        return past
+
+    def past_keys(self, revision: int, present: int) -> PastKeys:
+        """Return what `undo` does, but reuse the last result for the next page of the same read."""
+        if revision < self.floor:
+            raise RevisionCompacted(self.floor)
+        past = self._past
+        if past is None or past.revision != revision or past.present > present:
+            past = self._past = PastKeys(revision)
+        past.extend(self.undo(past.present, present), present)
         return past
 
     def since(self, revision: int, present: int) -> list[tuple[int, tuple[KeyChangeStates, ...]]]:
@@ -114,6 +154,8 @@ class RecentRevisions:
     def _evict_oldest(self) -> None:
         entry = self._entries.popleft()
         self.floor = entry.revision
+        if self._past is not None and self._past.revision < self.floor:
+            self._past = None
         self._changes -= len(entry.changes)
         self._size_bytes -= entry.size_bytes
 

@@ -28,7 +28,7 @@ from placement.metastore.interface import (
     Txn,
     TxnResult,
 )
-from placement.metastore.recent_revisions import KeyChangeStates, RecentRevisions
+from placement.metastore.recent_revisions import KeyChangeStates, PastKeys, RecentRevisions
 
 EVERYTHING_AFTER = b"\x00"
 """The `range_end` that means "no upper bound", as in etcd."""
@@ -428,6 +428,10 @@ def read_range(
     requested revision is unavailable.
     """
     check_revision(recent, request.revision, revision)
+    is_page = request.limit and request.range_end is not None and not request.count_only
+    if is_page and not newer and 0 < request.revision < revision:
+        changed = recent.past_keys(request.revision, revision)
+        return _read_past_page(space, changed, request, header_revision)
     past = dict(newer or {})
     if request.revision and request.revision != revision:
         past.update(recent.undo(request.revision, revision))
@@ -452,6 +456,27 @@ def read_range(
     if request.keys_only:
         kvs = [without_value(kv) for kv in kvs]
     return RangeResult(header_revision, tuple(kvs), more, count)
+
+
+def _read_past_page(
+    space: ReadableKeys, past: PastKeys, request: Range, header_revision: int
+) -> RangeResult:
+    """Read a page at an older revision, at a cost that later changes elsewhere do not affect."""
+    wanted, start, end = request.limit + 1, request.key, request.range_end
+    kvs: list[KeyValue] = []
+    while len(kvs) < wanted:
+        present = space.scan(start, end, wanted)
+        kvs += [kv for kv in present if kv.key not in past.states]
+        if len(present) < wanted:
+            break
+        start = present[-1].key + b"\x00"
+    bounds = ((request.key, end),)
+    kvs += [
+        kv for kv in past.first_from(request.key, wanted) if _any_range_contains(bounds, kv.key)
+    ]
+    kvs.sort(key=attrgetter("key"))
+    page = [without_value(kv) if request.keys_only else kv for kv in kvs[: request.limit]]
+    return RangeResult(header_revision, tuple(page), len(kvs) >= wanted, min(len(kvs), wanted))
 
 
 def read_current_range(space: ReadableKeys, request: Range, revision: int) -> RangeResult:
