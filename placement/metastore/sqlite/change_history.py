@@ -52,6 +52,10 @@ _decoder = msgspec.msgpack.Decoder(list[tuple[int, list[tuple[KeyValue | None, K
 _encoder = msgspec.msgpack.Encoder()
 
 
+class HistoryGap(RevisionCompacted):
+    """The history lacks changes up to the error's revision."""
+
+
 class _Commit(NamedTuple):
     """The changes after revision `before` and up to `after`. `end_bytes` is a running total."""
 
@@ -161,13 +165,13 @@ def _read_commits(connection: sqlite3.Connection, after: int, until: int) -> Ite
             for row in rows:
                 commit = _Commit(*row).verified()
                 if commit.before > after:
-                    raise RevisionCompacted(commit.before)
+                    raise HistoryGap(commit.before)
                 after = commit.after
                 yield commit
     except RowDamaged as error:
         _log.warning("%s", error)
     if after < until:
-        raise RevisionCompacted(until)
+        raise HistoryGap(until)
 
 
 def is_served_from_history(key: bytes, range_end: bytes | None) -> bool:

@@ -29,7 +29,7 @@ from placement.metastore.interface import (
 from placement.metastore.leases import LEASES_MAX, Leases, clamp_ttl
 from placement.metastore.recent_revisions import KeyChangeStates
 from placement.metastore.sqlite import check
-from placement.metastore.sqlite.change_history import is_served_from_history
+from placement.metastore.sqlite.change_history import HistoryGap, is_served_from_history
 from placement.metastore.sqlite.commit_log import AttachedShards
 from placement.metastore.sqlite.commits import GroupCommit, poll_while
 from placement.metastore.sqlite.damage import (
@@ -165,9 +165,14 @@ class SqliteMetastore(GroupCommit):
                     raise MetastoreUnavailable(self._stop_reason)
                 if position <= self._compacted:
                     raise RevisionCompacted(self._compacted)
-                batch = self._reader.read_history(
-                    watched, position - 1, self.revision, previous=previous
-                )
+                try:
+                    batch = self._reader.read_history(
+                        watched, position - 1, self.revision, previous=previous
+                    )
+                except HistoryGap as gap:
+                    # Later watches fail at once, so that no job retries the part before the gap.
+                    self._compacted = min(gap.revision, self._state.recent.floor)
+                    raise RevisionCompacted(self._compacted) from None
                 position = batch.revision + 1
                 if batch.events or is_first:
                     is_first = False

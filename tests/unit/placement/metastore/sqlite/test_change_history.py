@@ -93,7 +93,8 @@ def write_as_an_earlier_release(connection):
     ],
     ids=["earlier release", "lost row", "damaged row"],
 )
-async def test_a_history_with_a_gap_is_never_replayed(tmp_path, change):
+async def test_a_history_with_a_gap_is_never_replayed(tmp_path, monkeypatch, change):
+    monkeypatch.setattr(change_history, "_BATCH_CHANGES", 1)
     store = opened(tmp_path / "m")
     for number in range(5):
         await write(store, Put(b"a", b"%d" % number))
@@ -104,6 +105,8 @@ async def test_a_history_with_a_gap_is_never_replayed(tmp_path, change):
     await write(store, Put(b"b", b""))
     with pytest.raises(RevisionCompacted):
         await replay(store, 2)
+    with pytest.raises(RevisionCompacted):
+        await anext(store.watch(b"a", b"z", start_revision=3))
     assert not store.broken.is_set()
     await store.close()
 
