@@ -83,5 +83,5 @@ async def run_keeper(
             await audit_log.lines.close()
         await traffic.close()
         await duties.close()
-        await duties.sole_keeper.close()  # its usage checkpoint must be the last write
+        await duties.sole_keeper.close()
         await clients.close()

@@ -125,7 +125,7 @@ async def _read_checkpoint(metastore: Metastore, incarnation: int) -> UsageCheck
         return UsageCheckpoint(incarnation=incarnation, revision=0, checked_revision=0, outdated=())
     if stored.mod_revision == checkpoint.revision + 1:
         # Nothing else was written in between, so the counts are also correct after this write.
-        # After a restart, the embedded store's history begins there.
+        # After an upgrade from 0.3.0, the embedded store's history begins there.
         return msgspec.structs.replace(checkpoint, revision=stored.mod_revision)
     return checkpoint
 
