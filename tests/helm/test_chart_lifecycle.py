@@ -30,6 +30,7 @@ SETS = {
     "local": yaml.safe_load((CHART / "values-local.yaml").read_text()),
     "three-machines": {**CLUSTER, "node": {"machines": 3}, "etcd": {"machines": 3}},
     "one-member": {**CLUSTER, "etcd": {"replicas": 1}},
+    "own-root": {"rootCredentials": {"existingSecret": "mine"}, "provisioning": {"enabled": True}},
     "unscraped": {"monitoring": {"scrapeAnnotations": False}},
     "common": ACCEPTED["cluster-full"] | {"node": {}, "extraObjects": []},
 }
@@ -97,6 +98,11 @@ def test_changed_jobs_get_new_names(rendered: dict[str, Any]) -> None:
     )
     assert len(before) == len(after) >= 5
     assert not before & after
+
+
+def test_sync_with_own_secrets_keeps_the_name_of_the_provisioning_job(rendered) -> None:
+    """0.3.0 supported these syncs, so scripts may wait for the job by name."""
+    assert named_manifest(rendered, "own-root", "Job", "pots-ostraka-provision")
 
 
 def test_jobs_run_where_all_machines_are_tainted(rendered: dict[str, Any]) -> None:

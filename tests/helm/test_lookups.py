@@ -82,6 +82,9 @@ class Running(http.server.BaseHTTPRequestHandler):
             "kind": "StatefulSet", "apiVersion": "apps/v1", "spec": {"replicas": 1},
             "metadata": {"name": "jar-store"}, "status": {"replicas": 1},
         },
+        "/apis/apps/v1/namespaces/empty/statefulsets": {
+            "kind": "StatefulSetList", "apiVersion": "apps/v1", "items": [],
+        },
         "/apis/apps/v1/namespaces/kiln/statefulsets": {
             "kind": "StatefulSetList", "apiVersion": "apps/v1",
             "items": [
@@ -283,6 +286,25 @@ def test_secrets_of_older_charts_stay_listed_only_where_helm_needs_that() -> Non
     assert helm3 == {f"old-{name}": {"b2xk"} for name in ("root", "cluster-key", "console")}
     assert helm4 == {"old-console": {"b2xk"}}, "Helm would delete it, because it is not marked"
     assert generated == {}
+
+
+def test_helm_gives_its_hooks_fixed_names() -> None:
+    """Scripts use these names with `kubectl logs` and `kubectl wait`."""
+    files = {"provisioning.yaml": "provision", "tests/round-trip.yaml": "test"}
+    messages = helm_messages(
+        *(
+            {
+                "provisioning": {"enabled": True},
+                "extraObjects": [
+                    f'{{{{ (include "ostraka/templates/{file}" . | fromYaml).metadata.name | fail }}}}'
+                ],
+            }
+            for file in files
+        ),
+        namespace="empty",
+    )
+    for suffix, message in zip(files.values(), messages, strict=True):
+        assert message.endswith(f"pots-ostraka-{suffix}"), message
 
 
 def test_pods_wait_only_for_machines_that_the_cluster_has_had() -> None:

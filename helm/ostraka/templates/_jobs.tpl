@@ -14,6 +14,11 @@ restartPolicy: Never
 {{- printf "-%s-%d-%s" (index . 1) (index . 0).Release.Revision (index . 2 | sha256sum | trunc 8) -}}
 {{- end -}}
 
+{{/* Non-empty if Helm installs the manifests itself. `helm template` finds nothing, not even an empty list. */}}
+{{- define "ostraka.seesCluster" -}}
+{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end -}}
+{{- end -}}
+
 {{/* Makes Argo CD finish with a resource before it applies or prunes the others. Call with (list $ wavesEarlier). */}}
 {{- define "ostraka.earlyWave" -}}
 {{- $wave := "argocd.argoproj.io/sync-wave" -}}

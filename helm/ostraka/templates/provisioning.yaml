@@ -1,11 +1,15 @@
 {{- if .Values.provisioning.enabled }}
 {{- $pod := include "ostraka.provisionPod" . }}
-{{- $hash := print $pod (include "ostraka.wanted" .) | sha256sum | trunc 8 }}
-# `kubectl apply` treats a hook as an ordinary, immutable job, so the name changes with the job's work.
+{{- /* `kubectl apply` treats a hook as an ordinary, immutable job, so there the name changes with the job's work.
+       Scripts rely on the plain name wherever 0.3.0 worked: with Helm, and in syncs with their own secrets. */}}
+{{- $suffix := "-provision" }}
+{{- if not (or (include "ostraka.seesCluster" .) .Values.rootCredentials.existingSecret) }}
+{{- $suffix = printf "%s-%s" $suffix (print $pod (include "ostraka.wanted" .) | sha256sum | trunc 8) }}
+{{- end }}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "ostraka.metadata" (list $ "jobs" (printf "-provision-%s" $hash) (include "ostraka.hook" "post-install,post-upgrade" | fromYaml)) | nindent 2 }}
+  {{- include "ostraka.metadata" (list $ "jobs" $suffix (include "ostraka.hook" "post-install,post-upgrade" | fromYaml)) | nindent 2 }}
 spec:
   backoffLimit: 5
   # Deletes the job if Helm was interrupted before it could do so.

@@ -1,10 +1,11 @@
 {{- if .Values.tests.enabled }}
 {{- $spec := include "ostraka.testPod" . }}
-# `kubectl apply` cannot change a pod, so the name changes with its spec.
+{{- /* `kubectl apply` cannot change a pod, so there the name changes with its spec. */}}
+{{- $suffix := include "ostraka.seesCluster" . | empty | ternary (printf "-test-%s" (sha256sum $spec | trunc 8)) "-test" }}
 apiVersion: v1
 kind: Pod
 metadata:
-  {{- include "ostraka.metadata" (list $ "jobs" (printf "-test-%s" (sha256sum $spec | trunc 8)) (include "ostraka.hook" "test" | fromYaml)) | nindent 2 }}
+  {{- include "ostraka.metadata" (list $ "jobs" $suffix (include "ostraka.hook" "test" | fromYaml)) | nindent 2 }}
 {{ $spec }}
 {{- end }}
 
