@@ -222,6 +222,12 @@ def test_no_key_is_generated_while_one_pod_holds_a_store(api):
     assert api.key_of(0) == b"the copy"
 
 
+def test_added_pod_does_not_replace_a_deleted_secret_with_an_empty_one(api):
+    """Kubernetes would remove the key from the mounts of running pods."""
+    assert "waiting for the pods [0]" in api.start_pod(3, 4).stdout.readline()
+    assert api.secrets == {}
+
+
 def test_single_store_keeps_its_key(api):
     api.secrets = secret("key")
     (api.volume(0) / "cluster.key").write_bytes(key := os.urandom(32))

@@ -26,6 +26,7 @@ from pathlib import Path
 from kubernetes_api import Resource, WriteConflict, create_secret, read_secret, update_secret
 
 SECRET_NAME = os.environ["SECRET_NAME"]
+POD_NUMBER = int(os.environ["POD_NAME"].rpartition("-")[2])
 KEY_NAME = "cluster.key"
 KEY_SIZE_BYTES = 32
 STORE_FILES = (KEY_NAME, "ostraka.json", "ostraka.drive")
@@ -43,7 +44,8 @@ def find_stored_key(volumes: list[Path]) -> bytes | None:
     if any((volume / name).exists() for volume in volumes for name in STORE_FILES):
         sys.exit(
             f"the volumes hold a store, but neither they nor the Secret {SECRET_NAME} have its "
-            f"cluster key: put your copy into that Secret as {KEY_NAME}"
+            f"cluster key: put your copy into that Secret as {KEY_NAME}. Without a copy, restart "
+            "no pod: in mode cluster, helm/restore-secrets.sh reads the key from one that runs"
         )
     return None
 
@@ -62,18 +64,17 @@ def save_key(secret: Resource, key: bytes) -> None:
 
 def report_blank(secret: Resource, own_challenge: str) -> list[int]:
     """Take the next step of a blank pod, and return the numbers of the pods that must still answer."""
-    number = int(os.environ["POD_NAME"].rpartition("-")[2])
     count = int(Path(os.environ["PODS_FILE"]).read_text())
-    annotations = secret["metadata"].get("annotations", {})
-    challenge = own_challenge if number == 0 else annotations.get(f"{ANSWER_PREFIX}0")
+    annotations = secret.get("metadata", {}).get("annotations", {})
+    challenge = own_challenge if POD_NUMBER == 0 else annotations.get(f"{ANSWER_PREFIX}0")
     if challenge is None:
         return [0]
     silent = [pod for pod in range(count) if annotations.get(f"{ANSWER_PREFIX}{pod}") != challenge]
-    if number in silent:
-        silent.remove(number)
-        answer = {f"{ANSWER_PREFIX}{number}": challenge}
+    if POD_NUMBER in silent:
+        silent.remove(POD_NUMBER)
+        answer = {f"{ANSWER_PREFIX}{POD_NUMBER}": challenge}
         secret = update_secret(secret, {"metadata": {"annotations": answer}})
-    if number == 0 and not silent:
+    if POD_NUMBER == 0 and not silent:
         save_key(secret, os.urandom(KEY_SIZE_BYTES))
     return silent
 
@@ -89,12 +90,15 @@ def obtain_key(volumes: list[Path]) -> bytes:
             return base64.b64decode(saved)
         stored = find_stored_key(volumes)
         with suppress(WriteConflict):  # the next round reads the Secret again
-            secret = secret or create_secret(SECRET_NAME, {})
-            if secret.get("data", {}).get(KEY_NAME):
+            # An empty Secret would also empty the mounts of running pods, which may have the last
+            # copy of a deleted key. A pod that is added to a cluster therefore never creates it.
+            if not secret and (stored or POD_NUMBER == 0):
+                secret = create_secret(SECRET_NAME, {})
+            if secret and secret.get("data", {}).get(KEY_NAME):
                 continue
-            if stored:
+            if secret and stored:
                 save_key(secret, stored)
-            elif (silent := report_blank(secret, challenge)) and silent != reported:
+            elif (silent := report_blank(secret or {}, challenge)) and silent != reported:
                 print(f"waiting for the pods {silent} to report blank volumes", flush=True)
                 reported = silent
         time.sleep(PAUSE_SECONDS)
