@@ -111,5 +111,15 @@ def defragment_etcd(site: Site) -> None:
 
 
 def snapshot_etcd(site: Site) -> None:
-    site.release.kubectl("create", "job", f"--from=cronjob/{FULL_NAME}-etcd-snapshots", "snapshot")
-    site.release.kubectl("wait", "--for=condition=Complete", "--timeout=3m", "job/snapshot")
+    """Take a snapshot while the first member, which the job tries first, is stopped."""
+    release = site.release
+
+    def run_members_from(first: int) -> None:
+        patch = {"spec": {"ordinals": {"start": first}, "replicas": 3 - first}}
+        release.kubectl("patch", f"statefulset/{FULL_NAME}-etcd", f"--patch={json.dumps(patch)}")
+
+    run_members_from(1)
+    eventually(lambda: release.pod(f"{FULL_NAME}-etcd-0") is None, 120, "etcd-0 does not stop")
+    release.kubectl("create", "job", f"--from=cronjob/{FULL_NAME}-etcd-snapshots", "snapshot")
+    release.kubectl("wait", "--for=condition=Complete", "--timeout=3m", "job/snapshot")
+    run_members_from(0)
