@@ -100,9 +100,9 @@ def run_scenarios(options: argparse.Namespace) -> bool:
     if not parts:
         sys.exit("None of these scenarios applies to these layouts. Choose another layout.")
     if context not in PRIVATE_LAYOUTS:
-        parts = [part for part in parts if not part[2][0].changes_machines]
+        parts = [part for part in parts if not part[2][0].is_private]
         if not parts:
-            raise Unavailable("Scenarios that stop machines run only in the private cluster.")
+            raise Unavailable("These scenarios run only in the private cluster.")
     builder = choose_builder(context, use_buildah=options.buildah)
     builder.ostraka(REPOSITORY)
     with open_cluster(context, keep=options.keep) as cluster:

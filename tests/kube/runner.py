@@ -92,7 +92,7 @@ class Runner:
         version = Version(CHART, self._image) if is_current else self._released_version(needs)
         remaining = list(scenarios)
         while remaining:
-            with self._new_site(layout, restores_machines=scenarios[0].changes_machines) as site:
+            with self._new_site(layout, restores_machines=scenarios[0].is_private) as site:
                 self._run_on_site(site, version, remaining)
 
     def _released_version(self, commit: str) -> Version:

@@ -42,7 +42,7 @@ class Scenario:
     `layouts` are those that can affect the outcome. `needs` is what must be installed beforehand:
     NOTHING, CURRENT or the commit of a release. `is_clean` means that the steps harm no drive and
     involve no earlier release, so that no shard may be reported as damaged. `setup` installs what
-    the scenario needs. A scenario that `changes_machines` runs only in a private cluster.
+    the scenario needs. A scenario that `is_private` runs only in a private cluster.
     """
 
     name: str
@@ -52,7 +52,7 @@ class Scenario:
     is_clean: bool = True
     loses_node: bool = False
     setup: Callable[[Site, Version], None] = Site.install
-    changes_machines: bool = False
+    is_private: bool = False
 
 
 def list_drives(release: Release) -> list[Resource]:
@@ -286,7 +286,7 @@ ON_ETCD = ("3x4", "6x2")
 CLUSTERS = (*ON_ETCD, *POSTGRES)
 from_last_release = partial(Scenario, needs=LAST_RELEASE, is_clean=False)
 from_older_release = partial(Scenario, needs=OLDER_RELEASE, is_clean=False)
-on_machines = partial(Scenario, layouts=("3x4",), loses_node=True, changes_machines=True)
+on_machines = partial(Scenario, layouts=("3x4",), loses_node=True, is_private=True)
 on_network_volumes = partial(on_machines, setup=machines.install_on_network_volumes)
 with_tls = partial(Scenario, layouts=("3x4",), setup=secured.install)
 with_secrets = partial(Scenario, layouts=("3x4",), setup=syncs.install_with_helm)
@@ -333,6 +333,15 @@ STAGES = {
     "syncs": (with_secrets("sync", syncs.sync_repeatedly, setup=syncs.install_with_sync),),
     "synced-release": (
         from_rollback_release("sync-upgrade", syncs.sync_repeatedly, setup=syncs.install_with_sync),
+    ),
+    "pruned-release": (
+        from_rollback_release(
+            "sync-prune",
+            syncs.restore_pruned_secrets,
+            setup=syncs.install_with_sync,
+            loses_node=True,
+            is_private=True,
+        ),
     ),
     "rollback": (from_rollback_release("rollback", syncs.roll_back, layouts=("3x4", *SINGLE)),),
     "earlier-image": (

@@ -6,7 +6,8 @@ The runner reports every secret that changes.
 import json
 
 from tests.kube.api import Resource
-from tests.kube.release import CHART, COMPONENT, FULL_NAME, NAME, SERVERS, Release
+from tests.kube.programs import run
+from tests.kube.release import CHART, COMPONENT, FULL_NAME, NAME, SELECTOR, SERVERS, Release
 from tests.kube.site import Site, Version, identities, require_replaced
 from tests.support.waiting import eventually
 
@@ -17,6 +18,8 @@ VALUES = {
     }
 }
 GENERATED_SECRETS = ("root", "cluster-key", "account-lab", "user-backup")
+REQUESTS_WITHOUT_SECRETS = 400
+"""These take over a minute, in which each kubelet tries to refresh the mounts of the old pods."""
 TRACKING_LABEL = "ostraka.test/synced"
 PRUNED_KINDS = "secrets,configmaps,services,jobs,cronjobs,serviceaccounts,roles,rolebindings"
 
@@ -78,6 +81,39 @@ def sync_repeatedly(site: Site) -> None:
         site.settle()
     restarted = before - identities(release.pods(*SERVERS))
     assert not restarted, f"pods restarted: {sorted(name for name, _, _ in restarted)}"
+
+
+def restore_pruned_secrets(site: Site) -> None:
+    """Let `kubectl apply --prune` delete the secrets of 0.3.0, and restore them from the old pods."""
+    release = site.release
+
+    def read_secrets() -> list[Resource]:
+        paths = [
+            f"{release.path('secrets')}/{FULL_NAME}-{name}" for name in ("root", "cluster-key")
+        ]
+        return [release.api.request(path)["data"] for path in paths]
+
+    def is_key_missing_in_a_pod() -> bool:
+        return any(
+            status["name"] == "cluster-key" and status["restartCount"]
+            for pod in release.pods("node")
+            for status in pod["status"].get("initContainerStatuses", [])
+        )
+
+    secrets, before = read_secrets(), release.pods(*SERVERS)
+    objects = release.render(CHART, site.values(Version(CHART, site.image), VALUES))
+    listed = json.dumps({"apiVersion": "v1", "kind": "List", "items": objects})
+    prune = ("--prune", f"--selector={SELECTOR}", "--prune-allowlist=core/v1/Secret")
+    release.kubectl("apply", "--filename=-", *prune, stdin=listed)
+    eventually(is_key_missing_in_a_pod, 300, "no storage pod misses the cluster key")
+    site.observer.wait_for_requests(REQUESTS_WITHOUT_SECRETS)
+    script = CHART.parent / "restore-secrets.sh"
+    assert release.cluster.private, "the script uses the current context"
+    run(script, release.namespace, NAME, prefix=release.cluster.prefix)
+    assert read_secrets() == secrets, "the restored secrets differ"
+    require_replaced(release, before)
+    release.secret_watch.take_changes()
+    sync(release, objects)
 
 
 def is_upgrade_finished(release: Release) -> bool:

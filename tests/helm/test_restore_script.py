@@ -1,0 +1,61 @@
+"""Runs helm/restore-secrets.sh with a stand-in for kubectl, whose pod is a local shell."""
+
+import base64
+import json
+import subprocess
+
+import pytest
+
+from tests.helm.generate import CHART
+
+KEY = bytes(range(31)) + b"\n"
+KUBECTL = r"""#!/bin/sh
+case "$*" in
+*"get pods"*) printf %s "$PODS" ;;
+*secret.secretName*) printf key ;;
+*secretKeyRef*) printf root ;;
+*"get secret"*) printf %s "$SAVED" ;;
+*"exec oldest"*) sh -c "$(echo "$8" | sed s,/etc/ostraka/key/,,)" ;;
+*apply*) cat; echo ;;
+*) exit 1 ;;
+esac
+"""
+
+
+@pytest.fixture
+def restore(tmp_path):
+    (tmp_path / "kubectl").write_text(KUBECTL)
+    (tmp_path / "kubectl").chmod(0o755)
+    (tmp_path / "cluster.key").write_bytes(KEY)
+
+    def run(**changes):
+        variables = {
+            "PATH": f"{tmp_path}:/usr/bin:/bin",
+            "PODS": "oldest newer",
+            "OSTRAKA_ROOT_ACCESS_KEY": "ROOT",
+            "OSTRAKA_ROOT_SECRET_KEY": 'a "$ecret"',
+        }
+        done = subprocess.run(
+            [CHART.parent / "restore-secrets.sh", "clay", "pots"],
+            cwd=tmp_path, env=variables | changes, capture_output=True, text=True, check=False,
+        )  # fmt: skip
+        assert bool(done.returncode) == bool(done.stderr)
+        return done.stderr, [
+            (secret["metadata"]["name"], *map(base64.b64decode, secret["data"].values()))
+            for secret in map(json.loads, done.stdout.splitlines())
+        ]
+
+    return run
+
+
+def test_secrets_are_restored_byte_for_byte(restore):
+    assert restore() == ("", [("root", b"ROOT", b'a "$ecret"'), ("key", KEY)])
+
+
+def test_nothing_is_saved_unless_the_pod_has_the_right_key(restore, tmp_path):
+    results = {"different cluster keys": restore(SAVED="b3RoZXI="), "No gateway": restore(PODS="")}
+    (tmp_path / "cluster.key").unlink()
+    results["does not have the cluster key"] = restore()
+    for reason, (error, saved) in results.items():
+        assert reason in error
+        assert saved == []
