@@ -100,6 +100,8 @@ def restore_pruned_secrets(site: Site) -> None:
             for status in pod["status"].get("initContainerStatuses", [])
         )
 
+    account = f"{release.path('secrets')}/{FULL_NAME}-account-lab"
+    keys_of_clients = json.dumps({"data": release.api.request(account)["data"]})
     secrets, before = read_secrets(), release.pods(*SERVERS)
     objects = release.render(CHART, site.values(Version(CHART, site.image), VALUES))
     listed = json.dumps({"apiVersion": "v1", "kind": "List", "items": objects})
@@ -111,6 +113,9 @@ def restore_pruned_secrets(site: Site) -> None:
     assert release.cluster.private, "the script uses the current context"
     run(script, release.namespace, NAME, prefix=release.cluster.prefix)
     assert read_secrets() == secrets, "the restored secrets differ"
+    release.kubectl(
+        "patch", f"secret/{FULL_NAME}-account-lab", "--patch-file=/dev/stdin", stdin=keys_of_clients
+    )
     require_replaced(release, before)
     release.secret_watch.take_changes()
     sync(release, objects)
