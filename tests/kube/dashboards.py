@@ -48,11 +48,19 @@ def choose_variables(observer: Observer, dashboard: Resource) -> dict[str, str]:
     return variables
 
 
+def required_queries(panel: Resource) -> list[Resource]:
+    """Return the queries that have data in a healthy store, without those that only recolor a tile."""
+    overrides = panel.get("fieldConfig", {}).get("overrides", []) if panel["type"] == "stat" else []
+    matchers = [override["matcher"] for override in overrides]
+    recolored = {matcher["options"] for matcher in matchers if matcher["id"] == "byFrameRefID"}
+    return [query for query in panel.get("targets", []) if query["refId"] not in recolored]
+
+
 def empty_queries(observer: Observer, dashboard: Resource) -> Iterator[str]:
     variables = choose_variables(observer, dashboard)
     for row in dashboard["panels"]:
         for panel in (row, *row.get("panels", [])):
-            for query in panel.get("targets", []):
+            for query in required_queries(panel):
                 expression = substitute(query["expr"], variables)
                 if not UNUSED_FEATURES.search(expression) and not observer.query(expression):
                     yield f"{dashboard['title']}: {panel['title']}: {expression}"
