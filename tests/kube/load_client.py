@@ -69,6 +69,14 @@ def round_trip(client: Any) -> bool:
     return bool(client.get_object(Bucket=BUCKET, Key="object")["Body"].read() == body)
 
 
+def is_reachable(client: Any) -> bool:
+    try:
+        client.head_bucket(Bucket=BUCKET)
+    except exceptions.ConnectionError:
+        return False
+    return True
+
+
 def classify(error: Exception) -> str:
     """Return the HTTP status of a failure, `connection` if there was no response, or `other`."""
     if isinstance(error, ClientError):

@@ -140,6 +140,10 @@ class Observer:
     def resume(self) -> None:
         self.control(is_running=True)
 
+    def wait_for_service(self) -> None:
+        """Wait out the moment in which a pod is ready, but kube-proxy still has no endpoint."""
+        eventually(lambda: self.evaluate("is_reachable(s3)"), 60, "the service has no endpoint")
+
     @contextmanager
     def expect_outage(self, *, loses_connections: bool = False) -> Iterator[None]:
         """Accept the status 503 in the block and shortly afterwards, and maybe lost connections."""

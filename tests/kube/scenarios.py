@@ -106,6 +106,7 @@ def upgrade(site: Site) -> None:
         site.observer.pause()
     release.upgrade(f"image.tag={site.image.tag}")
     require_replaced(release, before)
+    site.observer.wait_for_service()
     site.observer.resume()
 
 
@@ -229,6 +230,7 @@ def cold_start(site: Site) -> None:
     eventually(lambda: not release.pods(*SERVERS), WAIT_SECONDS, "some pods do not stop")
     release.upgrade()
     release.wait_for_rollout()
+    site.observer.wait_for_service()
     site.observer.resume()
 
 
@@ -238,6 +240,7 @@ def lose_metadata(site: Site) -> None:
     site.observer.pause()
     delete_volumes(release, name, ["metadata"])
     eventually(lambda: is_ready(release.pod(name)), 300, "the store did not start again")
+    site.observer.wait_for_service()
     site.observer.resume()
 
 

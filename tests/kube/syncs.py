@@ -138,6 +138,7 @@ def roll_back(site: Site) -> None:
             site.observer.pause()
         step()
         require_replaced(release, before)
+        site.observer.wait_for_service()
         site.observer.read_back()
         site.observer.resume()
         site.settle()
