@@ -237,6 +237,8 @@ class DriveReport(msgspec.Struct, frozen=True, gc=False):
     """A description of the drive's own files that were repaired since the node started."""
     device: int = 0
     """The drive's device number, or 0 if unknown. Drives on one device fail together."""
+    history: bytes = b""
+    """How far the drive's writes have got (see `index.write_history`), or b"" if unknown."""
 
 
 class NodeStats(TypedDict):

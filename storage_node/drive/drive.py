@@ -64,6 +64,7 @@ from storage_node.index.index import (
 )
 from storage_node.index.run_times import RunTimes
 from storage_node.index.trust import IndexFlusher
+from storage_node.index.write_history import WriteHistory, log_position
 from storage_node.interface import ShardOutcome
 from storage_node.io.blocking_calls import BlockingCallRunner
 from storage_node.io.files import FileLayer, FileStatus
@@ -109,6 +110,7 @@ class Drive:
 
         self.index = index
         self.arrivals = ArrivalJournal(struct.pack("<Id", run.token, clock.monotonic()))
+        self.history = WriteHistory()
         self.log = segment_log
         self.usage = usage
         self.directories = ShardDirectories(files, root)
@@ -183,7 +185,10 @@ class Drive:
         self.counters.puts += puts
         self.counters.put_seconds += puts * seconds
         last = records[-1]
-        self.usage.update(last.segment, scanned=last.offset + last.size_bytes)
+        end = last.offset + last.size_bytes
+        self.usage.update(last.segment, scanned=end)
+        if puts or any(record.kind != RecordKind.TOMBSTONE for record in records):
+            self.history.flushed_position = log_position(last.segment, end)
 
     def _apply_non_put(self, record: PendingRecord, now: int, seconds: float) -> ShardOutcome:
         usage, segment = self.usage, record.segment

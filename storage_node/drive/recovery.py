@@ -49,6 +49,7 @@ from storage_node.index.index import (
     decode_entry,
 )
 from storage_node.index.trust import IndexValidity, assess_validity, mark_index_valid_until_reboot
+from storage_node.index.write_history import log_position
 from storage_node.interface import ShardId
 from storage_node.io.files import FileLayer, exists, fsync_directory
 
@@ -194,6 +195,16 @@ def apply_replay(drive: Drive, replay: ReplayResult) -> None:
     for shard in replay.unquarantined:
         drive.file_changes.remove_quarantined(shard)
     drive.usage.changed |= replay.segments
+
+
+def record_opening(drive: Drive, replay: ReplayResult, opening: bytes) -> None:
+    """Add this opening to the drive's write history. Blocks. Raises IndexDamaged."""
+    last = max(drive.usage.stats, default=0)
+    end = log_position(last, drive.usage.acknowledged_end(last)) if last else 0
+    drive.history.flushed_position = end
+    drive.history.begin_opening(
+        drive.index, drive.index_writer.flusher, opening, min([end, *replay.gaps])
+    )
 
 
 def rebuild_index(

@@ -31,6 +31,7 @@ from storage_node.index.index import (
     decode_entry,
     encode_entry,
 )
+from storage_node.index.write_history import log_position
 from storage_node.interface import ShardId
 from storage_node.io.files import FileLayer, exists
 
@@ -52,6 +53,11 @@ class ReplayResult(msgspec.Struct):
     unquarantined: list[ShardId] = msgspec.field(default_factory=list)
     """Shards that were stored again or deleted after their damaged files were quarantined."""
     segments: set[int] = msgspec.field(default_factory=set)
+    gaps: list[int] = msgspec.field(default_factory=list)
+    """The log positions at which a record was unreadable, or named a file that does not exist.
+
+    After a crash, these are writes that were never acknowledged. A copy of a drive can lack others.
+    """
 
 
 def replay_segments(
@@ -67,7 +73,7 @@ def replay_segments(
     With `continue_segment`, also return the last segment, open for appending, if it has room.
     """
     replay = ReplayResult(segments=set(segments))
-    had_files: set[bytes] = set()
+    had_files: dict[bytes, int] = {}  # the log position of each such shard's last record
     active = None
     for segment in segments:
         indexed = stats.get(segment, SegmentStats(SEGMENT_HEADER_SIZE_BYTES, 0))
@@ -77,12 +83,16 @@ def replay_segments(
         for record in scan_segment(files, fd, segment, indexed.scanned, size):
             apply_record(record, segment, replay.changes, replay.marks, index)
             if record.kind not in (RecordKind.PUT, RecordKind.LOG):
-                had_files.add(record.key)
+                had_files[record.key] = log_position(segment, record.offset)
+            if record.offset > end:
+                replay.gaps.append(log_position(segment, end))
             end = record.offset + record.size_bytes
         if end > indexed.scanned:
             # The process that wrote these records may have died before flushing them.
             files.fdatasync(fd)
         stats[segment] = SegmentStats(end, indexed.dead_bytes)
+        if size > end and segment != segments[-1]:
+            replay.gaps.append(log_position(segment, end))
         if continue_segment and segment == segments[-1] and size > end:
             active = ActiveSegment(segment, fd, end, size)
         else:
@@ -90,9 +100,12 @@ def replay_segments(
                 files.ftruncate(fd, end)
             files.close(fd)
     try:
-        had_files |= _load_pending_renames(index, replay)
-        for key in had_files:
+        had_files = dict.fromkeys(_load_pending_renames(index, replay), 0) | had_files
+        for key, position in had_files.items():
+            was_stored = bool(replay.changes.get(key))
             _reconcile_file(files, root, key, replay)
+            if was_stored and replay.changes[key] == DELETED:
+                replay.gaps.append(position)
         for name in files.listdir(f"{root}/{QUARANTINE}"):
             shard = parse_file_name(name)
             if shard is not None and replay.marks.get(shard_key(shard.blob, shard.index)) is False:

@@ -196,6 +196,8 @@ class SegmentLog:
         def work() -> int:
             if sealed is not None:
                 self._files.ftruncate(sealed.fd, sealed.position)
+                # Zeros at the end of a sealed segment would look like lost records.
+                self._files.fdatasync(sealed.fd)
                 self._files.close(sealed.fd)
             path = f"{self._directory}/{segment_name(segment)}"
             fd = self._files.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)

@@ -68,6 +68,7 @@ class DriveSlot:
             busy=self.busy if drive is not None else 0.0,
             repairs=repairs,
             device=drive.probe.device if drive is not None else 0,
+            history=drive.history.encode() if drive is not None else b"",
         )
 
 

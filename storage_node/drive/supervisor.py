@@ -41,6 +41,7 @@ from storage_node.drive.recovery import (
     mark_clean,
     open_index,
     rebuild_index,
+    record_opening,
 )
 from storage_node.drive.segment_usage import SegmentUsage, SnapshotCoveredRevision
 from storage_node.drive.segments import (
@@ -67,6 +68,7 @@ from storage_node.formats.layout import SEGMENTS, clear_tmp_directory, make_dire
 from storage_node.index.index import IndexDamaged
 from storage_node.index.shard_count import ShardCounter
 from storage_node.index.trust import IndexValidity, make_boot_name
+from storage_node.index.write_history import OPENING_ID_SIZE_BYTES
 from storage_node.interface import DriveCondition, DriveReport
 from storage_node.io.files import DiskSpace, FileLayer, FileStatus, fsync_directory
 from storage_node.io.offload import BlockingExecutor
@@ -579,13 +581,6 @@ class DriveSupervisor:
         )
         if opened.was_damaged:
             slot.repairs[interface.INDEX_REBUILT] += 1
-        is_whole = opened.trust is not IndexValidity.EARLIER
-        try:
-            is_counted = is_whole and opened.index.is_counted
-            slot.count = None if is_counted else ShardCounter(opened.index)
-        except IndexDamaged:
-            opened.index.abandon()
-            raise
         segment_log = SegmentLog(
             files,
             f"{root}/{SEGMENTS}",
@@ -611,6 +606,13 @@ class DriveSupervisor:
             run=self._node_run,
             call_seconds=self._call_seconds,
         )
+        try:
+            record_opening(drive, opened.replay, self._randomness.token(OPENING_ID_SIZE_BYTES))
+            is_counted = opened.trust is not IndexValidity.EARLIER and opened.index.is_counted
+            slot.count = None if is_counted else ShardCounter(opened.index)
+        except IndexDamaged:
+            opened.index.abandon()
+            raise
         if not drive.health.is_rebuilding:
             slot.index_size_bytes = 0
         apply_replay(drive, opened.replay)

@@ -123,8 +123,8 @@ SearchResponse = tuple[list[InfoTuple], bytes | None, int, bool]
 HoldersResponse = list[tuple[bytes, bytes]]
 """A HOLDERS response: pairs of a drive id and the concatenated index keys of its shards."""
 ReportsMessage = int | None
-REPORT_FIELDS_ADDED = 3
-"""The number of report fields added since the first version: `busy`, `repairs` and `device`.
+REPORT_FIELDS_ADDED = 4
+"""The number of report fields added since the first version, from `busy` on.
 
 A REPORTS request states how many of them the client knows. The default is zero.
 """
@@ -146,6 +146,7 @@ class DriveReportMessage(msgspec.Struct, array_like=True, gc=False):
     busy: float = 0.0
     repairs: str = ""
     device: int = 0
+    history: bytes = b""
 
 
 T = TypeVar("T")
