@@ -3,6 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import TypeVar
 
 from placement.buffer import Buffer
@@ -26,6 +27,8 @@ DISK_ACCESSES_PER_COMMIT = 3
 """The disk accesses of one commit, which flushes the shard file, the segment and the directory."""
 BYTES_PER_DISK_ACCESS = 1 << 20
 """Verifying a shard counts as one extra disk access per this many bytes."""
+SMALL_READ_BYTES_MAX = 32 << 10
+"""Reads up to this size share a turn on their drive."""
 
 
 class BackgroundRequests:
@@ -40,7 +43,18 @@ class BackgroundRequests:
         self._priority = priority
 
     async def get(self, reads: Sequence[GetShardRequest]) -> Sequence[Buffer | ShardOutcome]:
-        return await _gather_or_cancel([self._read(read) for read in reads])
+        if len(reads) == 1 or any(read.length > SMALL_READ_BYTES_MAX for read in reads):
+            return await _gather_or_cancel([self._read(read) for read in reads])
+
+        async def read_on(
+            drive: DriveId, wanted: list[GetShardRequest]
+        ) -> Sequence[Buffer | ShardOutcome]:
+            read = partial(self._node.read_shard, is_background=True)
+            return await self._run_in_disk_order(drive, wanted, lambda one: one.shard, read)
+
+        return await self._run_per_drive(
+            reads, lambda r: r.drive, read_on, ShardOutcome.DRIVE_FAILED
+        )
 
     async def _read(self, read: GetShardRequest) -> Buffer | ShardOutcome:
         position, shard_length = self._locate(read.drive, read.shard)
@@ -65,23 +79,15 @@ class BackgroundRequests:
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
     ) -> Sequence[ShardInfo | ShardOutcome]:
+        async def stat_one(shard: tuple[DriveId, ShardId]) -> ShardInfo | ShardOutcome:
+            return (await self._node.stat([shard], verify=verify))[0]
+
         async def stat_on(
             drive: DriveId, wanted: list[tuple[DriveId, ShardId]]
         ) -> Sequence[ShardInfo | ShardOutcome]:
-            located = [(*self._locate(*shard), number) for number, shard in enumerate(wanted)]
-            results: dict[int, ShardInfo | ShardOutcome] = {}
-            pending = deque(sorted(located))
-            while pending:
-                position, length, _ = pending[0]
-                accesses = 1 + length // BYTES_PER_DISK_ACCESS if verify else 1
-                turn = self._budget.acquire_turn(drive, self._priority, position, accesses=accesses)
-                async with turn as step:
-                    while pending:
-                        number = pending.popleft()[2]
-                        (results[number],) = await self._node.stat([wanted[number]], verify=verify)
-                        if step.is_time_slice_used_up:
-                            break
-            return [results[number] for number in range(len(wanted))]
+            return await self._run_in_disk_order(
+                drive, wanted, lambda one: one[1], stat_one, reads_whole=verify
+            )
 
         return await self._run_per_drive(shards, lambda s: s[0], stat_on, ShardOutcome.DRIVE_FAILED)
 
@@ -126,6 +132,31 @@ class BackgroundRequests:
         finally:
             # Discard the files that never got their turn. Committed tokens are no longer known.
             self._node.abort([shard.token for shard in shards])
+
+    async def _run_in_disk_order(
+        self,
+        drive: DriveId,
+        items: Sequence[T],
+        shard_of: Callable[[T], ShardId],
+        work: Callable[[T], Awaitable[R]],
+        *,
+        reads_whole: bool = False,
+    ) -> list[R]:
+        """Run `work` for one drive's shards, as many per turn as fit. Results are in item order."""
+        located = [(*self._locate(drive, shard_of(item)), n) for n, item in enumerate(items)]
+        results: dict[int, R] = {}
+        pending = deque(sorted(located))
+        while pending:
+            position, length, _ = pending[0]
+            accesses = 1 + length // BYTES_PER_DISK_ACCESS if reads_whole else 1
+            turn = self._budget.acquire_turn(drive, self._priority, position, accesses=accesses)
+            async with turn as step:
+                while pending:
+                    number = pending.popleft()[2]
+                    results[number] = await work(items[number])
+                    if step.is_time_slice_used_up:
+                        break
+        return [results[number] for number in range(len(items))]
 
     async def _run_per_drive(
         self,

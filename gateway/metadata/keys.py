@@ -32,6 +32,7 @@
     h/repair/scan                   position and findings of a long shard scan
     h/repair/request/<range 1>      what the shard scan asks of a range's leader
     h/repair/range/<range 1>        progress of repair in a range of partitions
+    h/repair/since/…                the checkpoint since the last shard scan, its backlog and counts
     h/scrub/drives                  progress of the scrub (h/scrub: that of earlier releases)
     h/sweep                         state and position of the sweep
     h/sweep/suspect/<blob 16>       suspected orphans that are not quarantined yet

@@ -152,6 +152,8 @@ class Topology:
         """The online drives that are still rebuilding their index of shards."""
         self.lost: frozenset[DriveId] = frozenset()
         """The drives that their own nodes report as unusable."""
+        self.unreachable: frozenset[DriveId] = frozenset()
+        """The drives that take no writes, although no node reports them as lost or full."""
         self.outage_seen_at = -math.inf
         """The monotonic time at which a drive that is not marked out was last seen offline."""
         self._writable_counts: Counter[str] = Counter()
@@ -593,6 +595,7 @@ class Topology:
         unhealthy = set()
         recovering = set()
         lost = set()
+        unreachable = set()
         for drive in self.placement.map.drives:
             condition = self._conditions.get(drive.drive_id)
             failed = drive.drive_id in self._failed_at
@@ -609,6 +612,8 @@ class Topology:
                 recovering.add(drive.drive_id)
             elif registered and condition in LOST:
                 lost.add(drive.drive_id)
+            elif not registered or failed or condition is None:
+                unreachable.add(drive.drive_id)
         if changed:
             slow_drives = filter(self.slow_hardware.includes, self.map.drives)
             self.slow_slots = frozenset(drive.slot for drive in slow_drives)
@@ -622,6 +627,7 @@ class Topology:
             self._plans.clear()
         self.unhealthy = self.slow_slots | unhealthy
         self.recovering, self.lost = frozenset(recovering), frozenset(lost)
+        self.unreachable = frozenset(unreachable)
         in_use = {drive.slot for drive in self.map.drives if drive.state is not DriveState.OUT}
         if recovering or self.slow_slots or self.map.open_epochs or not in_use <= writable:
             self._steady_since = math.inf

@@ -19,6 +19,7 @@ from ops.health.inputs import (
 )
 from ops.health.node_traffic import NodeTraffic
 from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
+from ops.keeper.repair.catch_up.records import MARKS_TAKEN_KEY
 from ops.keeper.repair.damage_marks import has_marks
 from ops.keeper.repair.drive_last_seen import LastSeenDrives
 from ops.runtime.process_metrics import MetadataStats
@@ -104,7 +105,10 @@ async def have_writes_skipped_drives(
     unusable = [one for one in reports if one.drive in in_use and one.condition not in WRITABLE]
     if any(one.reason == NODE_OFFLINE_REASON for one in unusable):
         return True
-    return await has_marks(metastore, {in_use[one.drive].to_bytes(2, "big") for one in unusable})
+    if await has_marks(metastore, {in_use[one.drive].to_bytes(2, "big") for one in unusable}):
+        return True
+    # The keeper writes this key before it deletes marks, so it is read after them.
+    return await metastore.get_many([MARKS_TAKEN_KEY]) != (None,)
 
 
 def key_file_path_if_lost(directory: str, cluster_key: bytes) -> str:

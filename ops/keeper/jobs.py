@@ -192,7 +192,13 @@ class BackgroundJobs:
         waits = self._waits() | recovering
         slow = frozenset(d.drive_id for d in topology.map.drives if d.slot in topology.slow_slots)
         return PlacementView(
-            topology.placement, live - recovering, waits, topology.lost, topology.earlier_maps, slow
+            topology.placement,
+            live - recovering,
+            waits,
+            topology.lost,
+            topology.earlier_maps,
+            slow,
+            topology.unreachable - waits,
         )
 
     def readable_drives(self) -> frozenset[DriveId]:

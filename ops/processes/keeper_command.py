@@ -119,6 +119,7 @@ class ClusterJobs:
             awaited_drives=self.departures.waiting,
             scan_leadership=self._repair_leader_preconditions,
             node_runs=lambda: NodeProcessIds.from_records(membership.nodes, membership.drives),
+            history_seconds=revision_compaction.REVISION_RETENTION_SECONDS,
         )
         self.duties = BackgroundJobs(clients, roles, encryption, cpu_pressure)
         self.compaction = revision_compaction.RevisionCompaction(clients.membership, clients.clock)

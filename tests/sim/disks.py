@@ -1,6 +1,7 @@
 """The disks of the cluster simulation, which can be moved between hosts."""
 
 import asyncio
+import copy
 import errno
 import itertools
 import os
@@ -9,6 +10,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from placement.buffer import Buffer
+from storage_node.formats.layout import INDEX_NAME
 from storage_node.io.files import DiskSpace
 from storage_node.io.flush import FlushGroup
 from tests.sim.disk import SimFiles, Status
@@ -66,6 +68,20 @@ class Disk(SimFiles):
             for inode in self._reachable():
                 inode.writes.clear()
         self.crash()
+
+    def snapshot(self) -> "Disk":
+        """Return a copy of the disk as it is now. Call `restore` on it before it is mounted."""
+        taken = copy.deepcopy(self)
+        taken._store_index(self.sqlite_path(f"/{self.name}/{INDEX_NAME}"))
+        return taken
+
+    def restore(self) -> None:
+        """Drop a snapshot's unflushed writes, and put back its index, which is a real file."""
+        self.lose_power(loses_all=True)
+        for index, image in self._index_images.items():
+            self._remove_index(index)
+            for suffix, data in image.items():
+                Path(index + suffix).write_bytes(data)
 
     def forget_descriptors(self) -> None:
         """Drop the open descriptors of a process that has died."""

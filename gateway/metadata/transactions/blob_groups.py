@@ -206,6 +206,22 @@ async def claim_queued(
     return [await _build_claim(metastore, state, now_ms) for state in states]
 
 
+async def find_used_groups(metastore: Metastore, owner_keys: Mapping[bytes, bytes]) -> set[bytes]:
+    """Return the groups that are seen in use, given the key of each group's first owner.
+
+    The reads share no snapshot, so a group that is not returned may be in use too.
+    """
+    owners = await get_all(metastore, list(owner_keys.values()))
+    used = {
+        group
+        for group, owner in zip(owner_keys, owners, strict=True)
+        if owner is not None and _owner_uses_group(owner, group)
+    }
+    others = [group for group in owner_keys if group not in used]
+    references = await _first_keys_under(metastore, list(map(keys.group_references_prefix, others)))
+    return used.union(group for group, kv in zip(others, references, strict=True) if kv is not None)
+
+
 async def _first_keys_under(metastore: Metastore, prefixes: list[bytes]) -> list[KeyValue | None]:
     """Return the first key under each prefix. One read suffices if few keys lie between them."""
     if not prefixes:

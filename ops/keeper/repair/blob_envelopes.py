@@ -19,6 +19,11 @@ from storage_node.interface import NodeInterface, ShardId, ShardInfo, ShardOutco
 log = logging.getLogger("ostraka.keeper.envelopes")
 
 
+def owner_fields(envelope: ShardEnvelope) -> ShardEnvelope:
+    """Return an envelope without the fields that may differ between the shards of a blob."""
+    return msgspec.structs.replace(envelope, index=-1, record=b"", created_ms=0)
+
+
 class StoredShard(msgspec.Struct, frozen=True):
     """A shard on a drive, with its decoded envelope."""
 
@@ -38,7 +43,7 @@ class StoredShard(msgspec.Struct, frozen=True):
         named = self.envelope
         if named.blob != self.shard.blob or named.index != self.shard.index:
             return named
-        return msgspec.structs.replace(named, index=-1, record=b"", created_ms=0)
+        return owner_fields(named)
 
     def belongs_to(self, ref: BlobRef) -> bool:
         """Return whether the envelope describes this shard of the blob `ref`."""

@@ -7,8 +7,8 @@ another copy of the shard was stored or verified.
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from functools import partial
 
@@ -69,17 +69,27 @@ class RepairCounts:
     moved: int = 0
     moved_bytes: int = 0
 
+    def add(self, size_bytes: int, *, is_move: bool) -> None:
+        if is_move:
+            self.moved += 1
+            self.moved_bytes += size_bytes
+        else:
+            self.rebuilt += 1
+            self.rebuilt_bytes += size_bytes
+
 
 class BlobRepairs:
     """The limits and counters that all blob repairs of one keeper share."""
 
     def __init__(self, metastore: Metastore, clock: Clock) -> None:
-        self._metastore = metastore
+        self.metastore = metastore
         self._clock = clock
         self._slots = PriorityLimiter(BLOBS_AT_ONCE)
         self._in_repair: dict[BlobId, asyncio.Event] = {}
         self.memory = PriorityLimiter(MEMORY_BYTES_MAX)
         self.counts = RepairCounts()
+        self.batch_size = 1
+        """How many blobs the next batch of small blobs takes. It adapts to the blobs' sizes."""
 
     async def start(
         self, group: asyncio.TaskGroup, priority: int, repair: Callable[[], Awaitable[None]]
@@ -110,6 +120,18 @@ class BlobRepairs:
         finally:
             self._in_repair.pop(blob).set()
 
+    @contextmanager
+    def lock_free_blobs(self, blobs: Iterable[BlobId]) -> Iterator[list[BlobId]]:
+        """Lock those of the blobs that no other task has locked, and return them."""
+        free, unlocked = [blob for blob in blobs if blob not in self._in_repair], asyncio.Event()
+        self._in_repair |= dict.fromkeys(free, unlocked)
+        try:
+            yield free
+        finally:
+            for blob in free:
+                del self._in_repair[blob]
+            unlocked.set()
+
     async def identify_used_blob(
         self,
         nodes: Mapping[str, NodeInterface],
@@ -137,7 +159,7 @@ class BlobRepairs:
         return None
 
     async def _look_up_usage(self, envelope: ShardEnvelope) -> BlobUsage:
-        return await look_up_blob_usage(self._metastore, envelope, now_ms=self._clock.now_ms())
+        return await look_up_blob_usage(self.metastore, envelope, now_ms=self._clock.now_ms())
 
 
 async def _read_agreed_envelope(
@@ -271,7 +293,7 @@ class BlobRepair:
 
     async def _store(self, index: int, drive: MapDrive) -> None:
         """Store a shard on `drive`, by copying it or by computing it from the other shards."""
-        blob, counts = self._blob, self._repairs.counts
+        blob = self._blob
         is_move = bool(blob.shards.get(index))
         priority = MOVE_PRIORITY if is_move else max(blob.tolerance, 0)
         sources = {
@@ -295,12 +317,7 @@ class BlobRepair:
         reserve = partial(self._repairs.memory.acquire_reservation, priority=priority)
         size_bytes = await rebuild_shard(blob.ref, sources, destination, reserve)
         blob.shards.setdefault(index, []).append(ShardLocation(drive.node, drive.drive_id))
-        if is_move:
-            counts.moved += 1
-            counts.moved_bytes += size_bytes
-        else:
-            counts.rebuilt += 1
-            counts.rebuilt_bytes += size_bytes
+        self._repairs.counts.add(size_bytes, is_move=is_move)
 
     async def _find_envelope(self, priority: int) -> ShardEnvelope:
         """Return an envelope of the blob to copy into a new shard.

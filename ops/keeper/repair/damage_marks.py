@@ -1,9 +1,10 @@
 """Reads and deletes damage marks, which record that a write to a partition skipped a drive."""
 
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Collection, Sequence
 
 from gateway.metadata import keys
 from placement.metastore.interface import (
+    Compare,
     DeleteRange,
     KeyValue,
     Metastore,
@@ -38,15 +39,17 @@ async def read_marks(
     return partitions, slots
 
 
-async def delete_marks_except(metastore: Metastore, ignored_slots: Collection[bytes]) -> None:
+async def delete_marks_except(
+    metastore: Metastore, ignored_slots: Collection[bytes], led: Sequence[Compare]
+) -> None:
     """Delete the markers of writes that skipped a drive, except for drives in `ignored_slots`.
 
-    Markers that are written concurrently may stay.
+    Markers that are written concurrently may stay. All stay unless the conditions `led` hold.
     """
     async for marks in _mark_pages(metastore, ignored_slots, MARKS_PER_TXN):
         if marks:
             compares = tuple(key_unchanged_condition(kv.key, kv.mod_revision) for kv in marks)
-            await metastore.txn(Txn(compares, tuple(DeleteRange(kv.key) for kv in marks)))
+            await metastore.txn(Txn((*led, *compares), tuple(DeleteRange(kv.key) for kv in marks)))
 
 
 async def _mark_pages(

@@ -8,7 +8,7 @@ from functools import cached_property
 from gateway.metadata.records import BlobRef
 from ops.keeper.repair.relocation import relocatable_shards
 from ops.keeper.repair.shard_scan import LocatedBlob, ShardLocation
-from placement.cluster_map import ClusterMap, MapDrive
+from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.failure_margins import is_as_fault_tolerant
 from placement.hashing import Placement, drive_accepts_writes
 from placement.ids import BlobId, DriveId
@@ -21,6 +21,7 @@ class PlacementView:
     `live` drives accept writes. `awaited` drives are offline but may return, so their shards are not
     rebuilt elsewhere. `lost` drives are reported as unusable by their own nodes. `earlier_maps` are
     those whose shards may not all have moved yet. `slow` drives are avoided by writes.
+    `unreachable` drives are offline, but neither awaited nor lost yet.
     """
 
     placement: Placement
@@ -29,6 +30,7 @@ class PlacementView:
     lost: frozenset[DriveId] = frozenset()
     earlier_maps: tuple[ClusterMap, ...] = ()
     slow: frozenset[DriveId] = frozenset()
+    unreachable: frozenset[DriveId] = frozenset()
 
     @cached_property
     def drives_by_id(self) -> Mapping[DriveId, MapDrive]:
@@ -38,6 +40,22 @@ class PlacementView:
     def active_drives(self) -> frozenset[DriveId]:
         """The drives to which the map assigns shards, which excludes draining and out drives."""
         return frozenset(d.drive_id for d in self.placement.map.drives if drive_accepts_writes(d))
+
+    @cached_property
+    def drives_in_use(self) -> frozenset[DriveId]:
+        """The drives that may hold needed shards, which excludes out drives."""
+        drives = self.placement.map.drives
+        return frozenset(drive.drive_id for drive in drives if drive.state is not DriveState.OUT)
+
+    @cached_property
+    def absent(self) -> frozenset[DriveId]:
+        """The drives in use that are offline, and may return with all their shards."""
+        return ((self.awaited | self.unreachable) & self.drives_in_use) - self.live - self.lost
+
+    @cached_property
+    def present(self) -> frozenset[DriveId]:
+        """The drives that accept writes, or are expected to do so again."""
+        return self.live | self.absent
 
     @property
     def writable_drive_count(self) -> int:
@@ -155,6 +173,31 @@ def needs_moves(view: PlacementView, blob: LocatedBlob) -> bool:
         choose_destination(view, blob.ref, index, blob.drives) is not None
         for index in shards_needing_spare_drive(view, blob, targets, moving)
     )
+
+
+def plan_plain_repair(view: PlacementView, blob: LocatedBlob) -> dict[int, MapDrive] | None:
+    """Return the drive for each shard to rebuild or move, if that is all that the blob needs.
+
+    Return None if shards share a drive, have copies, or must trade places.
+    """
+    ref, taken = blob.ref, blob.drives
+    is_plain = all(len(held) == 1 and i < ref.k + ref.m for i, held in blob.shards.items())
+    if not (is_plain and len(taken) == len(blob.shards) >= ref.k):
+        return None
+    targets: dict[int, MapDrive] = {}
+    for index, drive in target_drives(view, blob, drive_order(view, blob)).items():
+        if drive.drive_id not in taken:
+            targets[index] = drive
+            taken.add(drive.drive_id)
+    for index in rebuildable_shards(view, blob):
+        if index not in targets and (spare := choose_destination(view, ref, index, taken)):
+            targets[index] = spare
+            taken.add(spare.drive_id)
+    new = {index: [ShardLocation(drive.node, drive.drive_id)] for index, drive in targets.items()}
+    after = LocatedBlob(ref, blob.shards | new)
+    if rebuildable_shards(view, after) or needs_moves(view, after) or count_misplaced(view, after):
+        return None
+    return targets
 
 
 def with_offline_locations(

@@ -5,9 +5,11 @@ It consists of three jobs:
 - Every keeper leads some ranges of partitions (`ranges`). It compares the drives' indexes for the
   partitions whose drives have changed, and repairs many blobs at once, least redundant first.
 - Every keeper rebuilds the quarantined shards in its ranges (`quarantined_shards`).
-- One keeper then verifies the result against all records (`scan_job`).
+- One keeper then verifies the result against all records (`scan_job`), and from then on only
+  against the records that change (`catch_up`).
 """
 
+import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict
 
@@ -21,6 +23,7 @@ from ops.keeper.framework.roster import (
     SingleKeeperRoster,
 )
 from ops.keeper.repair.blob_repair import BlobRepairs
+from ops.keeper.repair.catch_up.follower import CatchUpContext
 from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.quarantined_shards import QuarantineRepair
@@ -43,6 +46,8 @@ class RepairCoordination(msgspec.Struct, frozen=True):
     """Returns transaction conditions that hold only while this keeper leads the shard scan."""
     node_runs: Callable[[], NodeProcessIds] = NodeProcessIds
     """Returns a value for each node that changes when the node restarts."""
+    history_seconds: float = math.inf
+    """How long the metadata store keeps changes, if that is limited by time."""
 
 
 class Repair:
@@ -76,18 +81,18 @@ class Repair:
             report=self._own_report,
         )
         self.quarantine = QuarantineRepair(repairs, nodes, view, lambda: self.ranges.term, clock)
-        self.scan = ShardScan(
-            metastore,
-            objects,
-            nodes,
-            clock,
-            repairs,
-            view=view,
-            read_totals=self._read_totals,
+        context = CatchUpContext(
+            metastore=metastore,
+            objects=objects,
+            nodes=nodes,
+            clock=clock,
+            repairs=repairs,
             on_request=self.ranges.wake,
             led=roles.scan_leadership,
             node_runs=roles.node_runs,
+            history_seconds=roles.history_seconds,
         )
+        self.scan = ShardScan(context, view=view, read_totals=self._read_totals)
 
     @property
     def keeper_count(self) -> int:

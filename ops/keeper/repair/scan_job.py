@@ -6,9 +6,10 @@ range leaders, and then looks up the shards of every blob in the metadata. It re
 missing shard itself, and asks the range leaders for anything more. It never deletes a shard. Its
 result is what status reports, and what allows an epoch to close.
 
-A scan runs after every start, when a drive fails, returns or is replaced, when the map changes, and
-when a write had to skip a drive. Damage marks are deleted *before* the records are read, so a write
-that skips a drive during the scan makes a new mark and triggers another scan.
+A scan runs when the map changes, when a drive fails or is replaced, and when a drive returns without
+proof that it has kept its shards. While the scan's checkpoint holds (`catch_up`), a restart or a write
+that skips a drive needs no scan. Without one, they do: damage marks are deleted *before* the records
+are read, so a write that skips a drive during the scan makes a new mark and triggers another scan.
 """
 
 import asyncio
@@ -20,13 +21,19 @@ from functools import partial
 
 import msgspec
 
-from gateway.objects.store import ObjectStore
 from ops.keeper.framework.layout import RangeLayout
 from ops.keeper.framework.roster import KeeperReport
 from ops.keeper.repair import damage_marks
-from ops.keeper.repair.blob_repair import BlobRepair, BlobRepairs
+from ops.keeper.repair.blob_repair import BlobRepair
+from ops.keeper.repair.catch_up.follower import (
+    CatchUp,
+    CatchUpContext,
+    CheckpointLost,
+    discard_checkpoint,
+)
+from ops.keeper.repair.catch_up.records import ScanSummary
+from ops.keeper.repair.catch_up.rules import CHECKPOINT_FORMAT, why_checkpoint_is_unusable
 from ops.keeper.repair.damaged_records import DamagedRecordRepair
-from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.keeper.repair.placement_view import (
     PlacementView,
     count_misplaced,
@@ -47,6 +54,7 @@ from ops.keeper.repair.shard_scan import (
     PAGE_BLOBS,
     BlobPage,
     LocatedBlob,
+    ScanPosition,
     blobs_per_lookup,
     locate_blobs,
     scan_blob_pages,
@@ -55,8 +63,6 @@ from ops.keeper.repair.tolerance_counts import RedundancyCounter, ToleranceCount
 from placement.cluster_map import DriveState
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
-from placement.metastore.interface import Compare, Metastore
-from placement.runtime.clock import Clock
 from storage_node.interface import NodeInterface
 
 STEP_TIME_LIMIT_SECONDS = 1.0
@@ -72,6 +78,9 @@ A scan is incomplete if, for example, a node did not respond or a drive was full
 NODE_RETRY_SECONDS = 1.0
 NODE_WAIT_SECONDS_MAX = 20.0
 """How long a registered node may fail to respond before that is reported as a failure of the job."""
+ABSENCE_WAIT_SECONDS_MAX = 900.0
+BLOBS_PER_SECOND = 10_000
+"""About how fast a scan is. It waits for an absent drive for as long as starting over would take."""
 REBUILDS_BEFORE_DELEGATING = 16
 """The number of missing shards per drive at which the scan hands their rebuild to all keepers."""
 
@@ -149,6 +158,9 @@ class _RunningScan(msgspec.Struct):
     """The drives whose missing shards this scan has already asked the keepers to rebuild."""
     is_page_handed_over: bool = False
     """Whether the keepers were already asked to move the misplaced shards of the current page."""
+    proven_position: ScanPosition = ScanPosition()
+    """The scan's position at the last checkpoint. A drive may lose the repairs since, unnoticed."""
+    paused_at: float | None = None
 
 
 class ShardScan:
@@ -156,35 +168,27 @@ class ShardScan:
 
     def __init__(
         self,
-        metastore: Metastore,
-        objects: ObjectStore,
-        nodes: Mapping[str, NodeInterface],
-        clock: Clock,
-        repairs: BlobRepairs,
+        context: CatchUpContext,
         *,
         view: Callable[[], PlacementView],
         read_totals: Callable[[], Awaitable[KeeperReport]],
-        on_request: Callable[[], None],
-        led: Callable[[], Sequence[Compare]],
-        node_runs: Callable[[], NodeProcessIds],
     ) -> None:
-        """`read_totals` adds up the current reports of all range leaders.
-
-        `led` returns the preconditions that hold while this keeper leads the scan. `node_runs`
-        identifies the process of each node, as far as that is known.
-        """
-        self._metastore = metastore
-        self._objects = objects
-        self._nodes = nodes
-        self._clock = clock
-        self._repairs = repairs
+        """`read_totals` adds up the current reports of all range leaders."""
+        self._context = context
+        self._metastore = metastore = context.metastore
+        self._objects = objects = context.objects
+        self._nodes = nodes = context.nodes
+        self._clock = context.clock
+        self._repairs = context.repairs
         self._view = view
         self._read_totals = read_totals
-        self._on_request = on_request
-        self._led = led
-        self._node_runs = node_runs
+        self._on_request = context.on_request
+        self._led = context.led
+        self._node_runs = context.node_runs
+        self._catch_up: CatchUp | None = None
+        self._is_checkpoint_loaded = False
         self.progress = ScanProgress()
-        self.redundancy = ToleranceCounts(metastore, objects, nodes, view, clock)
+        self.redundancy = ToleranceCounts(context, view, self._catch_up_after_clean_scan)
         """The count of blobs by how many drives they can lose. Every complete scan updates it."""
         self.damaged_records = DamagedRecordRepair(metastore, objects, nodes)
         self._scan: _RunningScan | None = None
@@ -205,6 +209,7 @@ class ShardScan:
         """Discard the results of earlier scans, because another keeper may have led since."""
         self._restarts += 1
         self._scan, self._may_resume = None, True
+        self._catch_up, self._is_checkpoint_loaded = None, False
         self.progress.covered = self.progress.written_off = frozenset()
         self.progress.epoch = 0
         self.progress.due = True
@@ -216,6 +221,7 @@ class ShardScan:
             or self._moved_some
             or self._needs_retry
             or self.redundancy.damaged > self.damaged_records.count
+            or (self._catch_up is not None and self._catch_up.has_work())
         )
 
     async def has_damage_marks(self) -> bool:
@@ -229,16 +235,24 @@ class ShardScan:
         self.progress.covered &= view.live
         self.progress.written_off &= view.lost
         self._slow |= view.slow
+        if not self._is_checkpoint_loaded:
+            await self._load_checkpoint(view)
+        if self._catch_up is not None and (
+            reason := why_checkpoint_is_unusable(view, self._catch_up.checkpoint.drives)
+        ):
+            self._stop_catching_up(reason)
         scan = self._scan
         if scan is None:
             # A drive that is no longer slow lacks the shards that writes have put on spares.
             self.progress.covered -= self._slow - view.slow
             self._slow = view.slow
             if not (self.progress.due or await self._is_scan_needed(view)):
-                return False
+                return await self._follow_writes(view)
             self.progress.due = True
             scan = await self._begin(view)
             self._scan = scan if restarts == self._restarts else None
+        elif await self._follow_writes(view):
+            return True
         elif scan.waiting_since is None:
             await self._scan_next_records(scan)
         else:
@@ -249,17 +263,20 @@ class ShardScan:
 
     async def _is_scan_needed(self, view: PlacementView) -> bool:
         progress = self.progress
-        return bool(
+        if (
+            view.placement.map.epoch > progress.epoch
+            or self._moved_some
+            or self.redundancy.damaged > self.damaged_records.count
+            or (self._needs_retry and self._clock.monotonic() >= self._retry_at)
+        ):
+            return True
+        return self._catch_up is None and bool(
             view.live - progress.covered
             or self._has_node_restarted(view)
             # An offline drive is no longer waited for, so its shards must be rebuilt.
             or progress.unseen - view.awaited - view.live
             # A drive was lost. Without writes, no damage mark would report that.
             or (self._writable_at_last_scan & view.lost) - view.awaited
-            or view.placement.map.epoch > progress.epoch
-            or self._moved_some
-            or self.redundancy.damaged > self.damaged_records.count
-            or (self._needs_retry and self._clock.monotonic() >= self._retry_at)
             or await damage_marks.has_marks(
                 self._metastore, _awaited_drive_slots(view) | self._unwritable_slots(view)
             )
@@ -283,6 +300,98 @@ class ShardScan:
             view, drives - view.live - self._writable_at_last_scan - self._writable_at_previous_scan
         )
 
+    # -- Following the writes since the scan began --
+
+    async def _load_checkpoint(self, view: PlacementView) -> None:
+        """Take over an earlier leader's checkpoint, and the result of its scan if it has one."""
+        restarts = self._restarts
+        catch_up = await CatchUp.resume(self._context)
+        summary, cluster = catch_up and catch_up.checkpoint.summary, view.placement.map
+        # Only a scan of this leader's own term may close an epoch (see `epoch_closing`).
+        if summary and (summary.epoch != cluster.epoch or cluster.open_epochs):
+            summary = None
+        if catch_up and summary:
+            await self.redundancy.load(catch_up.checkpoint.since)
+        if restarts != self._restarts:
+            return
+        self._catch_up, self._is_checkpoint_loaded = catch_up, True
+        if catch_up is None or summary is None:
+            return
+        # No drive is covered yet. Each has to prove that it has kept its shards.
+        progress = self.progress
+        progress.due, progress.epoch, progress.known = False, summary.epoch, summary.blobs
+        progress.missing = progress.unreadable = progress.unlisted = progress.misplaced = 0
+        progress.tolerance, progress.unseen = summary.tolerance, frozenset()
+        progress.node_runs = {}
+        self._writable_at_last_scan = frozenset(catch_up.checkpoint.drives)
+        self._may_resume = self._moved_some = self._needs_retry = False
+
+    def _summary(self) -> ScanSummary | None:
+        """Return the last scan's result, if a new leader could rely on it and needs no more."""
+        done = self.progress
+        has_faults = done.missing or done.unreadable or done.unlisted or done.misplaced
+        if done.due or has_faults or self._needs_retry or self.damaged_records.count:
+            return None
+        return ScanSummary(epoch=done.epoch, blobs=done.known, tolerance=done.tolerance)
+
+    def _catch_up_after_clean_scan(self) -> CatchUp | None:
+        return self._catch_up if self._summary() else None
+
+    async def _follow_writes(self, view: PlacementView, *, must_advance: bool = False) -> bool:
+        """Run a step of the catch-up, if there is one, and return whether more is due at once."""
+        if (catch_up := self._catch_up) is None:
+            return False
+        scan, examined = self._scan, catch_up.backlog.examined
+        checkpoints, reopenings = catch_up.checkpoints, catch_up.reopenings
+        try:
+            if must_advance:
+                await catch_up.advance(view, self._summary())
+                return not catch_up.is_settled or catch_up.reopenings != reopenings
+            may_repair = scan is None or scan.waiting_since is None
+            return await catch_up.work(view, self._summary(), may_repair=may_repair)
+        except CheckpointLost as error:
+            if catch_up is self._catch_up:
+                self._stop_catching_up(str(error), doubts_all_drives=True)
+            return True
+        finally:
+            self.progress.walked += catch_up.backlog.examined - examined
+            if catch_up is self._catch_up and not self.progress.due:
+                self.progress.covered = catch_up.verified_drives(view)
+                self.progress.node_runs = catch_up.verified_runs(view, self.progress.node_runs)
+            elif catch_up is self._catch_up and scan is not None and scan.findings is not None:
+                scan.node_runs = catch_up.verified_runs(view, scan.node_runs)
+                if catch_up.reopenings != reopenings:
+                    scan.findings.position = scan.proven_position
+                elif catch_up.checkpoints != checkpoints:
+                    scan.proven_position = scan.findings.position
+
+    def _stop_catching_up(self, reason: str, *, doubts_all_drives: bool = False) -> None:
+        """Go back to scans. The drives need one now, if the catch-up had not finished with them."""
+        catch_up, self._catch_up = self._catch_up, None
+        if catch_up is None:
+            return
+        doubtful = catch_up.absent
+        if doubts_all_drives or catch_up.doubts_present_drives:
+            log.info("all blobs will be scanned, because %s", reason)
+            doubtful, self.progress.due = frozenset(catch_up.checkpoint.drives), True
+        self.progress.covered -= doubtful
+        if self._scan is not None and self._scan.findings is not None:
+            self._scan.findings.interrupted |= doubtful
+
+    async def _pause_for_absent_drives(self, scan: _RunningScan, findings: ScanFindings) -> bool:
+        """Wait a moment while a drive is absent, unless the scan has done too little to keep."""
+        if self._catch_up is None or (self._catch_up.is_settled and not self._view().absent):
+            scan.paused_at = None
+            return False
+        now = self._clock.monotonic()
+        scan.paused_at = now if scan.paused_at is None else scan.paused_at
+        patience = min(findings.examined / BLOBS_PER_SECOND, ABSENCE_WAIT_SECONDS_MAX)
+        if now - scan.paused_at >= patience:
+            self._stop_catching_up("a drive is offline")
+            return False
+        await self._clock.sleep(NODE_RETRY_SECONDS)
+        return True
+
     # -- Starting and resuming --
 
     async def _begin(self, view: PlacementView) -> _RunningScan:
@@ -295,6 +404,10 @@ class ShardScan:
         self.damaged_records.begin()
         saved = await load_scan(self._metastore) if self._may_resume else None
         self._is_saved |= saved is not None
+        if not (saved and self._relies_on_checkpoint(saved, view)):
+            self._stop_catching_up("the last check was interrupted")
+            if view.placement.map.stored_format >= CHECKPOINT_FORMAT:
+                await discard_checkpoint(self._metastore, self._led())
         if saved is not None and self._resume(scan, saved, view):
             await self._request_range_repairs(scan, RangeRequest())
         else:
@@ -316,25 +429,39 @@ class ShardScan:
         self._may_resume = False
         return scan
 
+    def _relies_on_checkpoint(self, saved: SavedScan, view: PlacementView) -> bool:
+        """Return whether a saved scan can continue, together with the loaded checkpoint."""
+        is_current = saved.findings is not None and saved.findings.epoch == view.placement.map.epoch
+        return bool(
+            is_current and self._catch_up and saved.since == self._catch_up.checkpoint.since
+        )
+
     def _resume(self, scan: _RunningScan, saved: SavedScan, view: PlacementView) -> bool:
-        """Resume an earlier leader's shard scan. Return False if all nodes have restarted since."""
+        """Resume an earlier leader's shard scan, or return False if too little of it is valid.
+
+        Without its checkpoint, the scan is valid only for the nodes that have not restarted since.
+        """
         cluster, runs, findings = view.placement.map, self._node_runs(), saved.findings
         uninterrupted = runs.uninterrupted_drives(cluster, saved.node_runs)
-        if view.live.isdisjoint(uninterrupted):
+        if self._catch_up is not None:
+            uninterrupted = frozenset(view.drives_by_id)
+        elif saved.since or view.live.isdisjoint(uninterrupted):
             return False
         self.progress.expected = saved.known or None
         if findings is not None and findings.epoch == view.placement.map.epoch:
             findings.interrupted |= {drive.drive_id for drive in cluster.drives} - uninterrupted
             findings.needs_retry |= findings.damaged_records > 0
             scan.findings, scan.began = findings, self._clock.monotonic()
-            scan.node_runs = runs.by_node
+            scan.node_runs, scan.proven_position = runs.by_node, findings.position
             scan.counter.add_totals(saved.totals)
             self.progress.examined = findings.examined
         return True
 
     async def _save(self, scan: _RunningScan) -> None:
+        await self._follow_writes(self._view(), must_advance=True)  # it must cover the position
         saved = SavedScan(
             findings=scan.findings,
+            since=self._catch_up.checkpoint.since if self._catch_up else 0,
             totals=scan.counter.totals(),
             node_runs=dict(self._node_runs().by_node if scan.findings is None else scan.node_runs),
             known=self.progress.expected or 0,
@@ -355,7 +482,7 @@ class ShardScan:
     async def _wait_for_range_leaders(self, scan: _RunningScan, since: float) -> None:
         pause = (self._clock.monotonic() - since) / 4 + REQUEST_POLL_SECONDS_MIN
         await self._clock.sleep(min(pause, REQUEST_POLL_SECONDS_MAX))
-        if scan.findings is not None:
+        if scan.findings is not None and self._catch_up is None:
             scan.findings.observe(self._view())
         if not await has_open_requests(self._metastore):
             scan.waiting_since = None
@@ -397,8 +524,14 @@ class ShardScan:
         began = self._clock.monotonic()
         if scan.findings is None:
             await self._delete_damage_marks()
-            scan.findings, scan.began = ScanFindings.from_placement_view(self._view()), began
-            scan.node_runs = self._node_runs().by_node
+            view, runs = self._view(), self._node_runs().by_node
+            catch_up = await CatchUp.begin(self._context, view)
+            if scan is not self._scan:
+                return
+            scan.findings, scan.began = ScanFindings.from_placement_view(view), began
+            scan.node_runs, self._catch_up = runs, catch_up
+        if await self._pause_for_absent_drives(scan, scan.findings):
+            return
         try:
             is_complete = await self._examine_pages(
                 scan, scan.findings, began + STEP_TIME_LIMIT_SECONDS
@@ -414,11 +547,12 @@ class ShardScan:
             await self._clock.sleep(NODE_RETRY_SECONDS)
             return
         scan.walk_seconds += self._clock.monotonic() - began
-        if is_complete:
+        if is_complete and not await self._follow_writes(self._view(), must_advance=True):
             await self._finish(scan, scan.findings)
 
     async def _delete_damage_marks(self) -> None:
-        await damage_marks.delete_marks_except(self._metastore, _awaited_drive_slots(self._view()))
+        awaited = _awaited_drive_slots(self._view())
+        await damage_marks.delete_marks_except(self._metastore, awaited, self._led())
 
     async def _examine_pages(
         self, scan: _RunningScan, findings: ScanFindings, until: float
@@ -446,6 +580,8 @@ class ShardScan:
             # Shards that move during a lookup can be missed on both drives.
             found = [b for b in found if b.tolerance >= 0] + await locate_blobs(unreadable, nodes)
         view = self._view()
+        if self._catch_up is not None and (awaited or view.absent):
+            return False
         findings.observe(view)
         others = [blob for blob in found if not blob.is_correctly_placed(drive_order(view, blob))]
         if await self._delegate_to_range_leaders(scan, view, others):
@@ -508,7 +644,7 @@ class ShardScan:
         progress.written_off = (now.lost & findings.lost) - findings.offline
         progress.due = bool(now.live - progress.covered) or now.placement.map.epoch > findings.epoch
         progress.epoch, progress.node_runs = findings.epoch, scan.node_runs
-        progress.due |= self._has_node_restarted(now)
+        progress.due |= self._catch_up is None and self._has_node_restarted(now)
         progress.known, progress.expected = findings.examined, None
         progress.missing, progress.unreadable = findings.missing, findings.unreadable
         progress.unlisted, progress.tolerance = findings.unlisted, findings.tolerance
@@ -521,6 +657,9 @@ class ShardScan:
         self._needs_retry = findings.needs_retry or bool(findings.unlisted or progress.misplaced)
         pause = max(RETRY_SECONDS, RETRY_FACTOR * scan.walk_seconds)
         self._retry_at = self._clock.monotonic() + pause
+        if not progress.due:  # a restart right after `ok` must find the result
+            await self.redundancy.save()
+            await self._follow_writes(now)
 
 
 def _awaited_drive_slots(view: PlacementView) -> frozenset[bytes]:

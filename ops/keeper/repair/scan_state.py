@@ -69,6 +69,8 @@ class SavedScan(Record, frozen=True, kw_only=True):
     totals: dict[int, tuple[int, int]]
     node_runs: dict[str, bytes]
     known: int
+    since: int = 0
+    """The `since` of the checkpoints on which the findings rely, or 0 if they need none."""
 
 
 async def load_scan(metastore: Metastore) -> SavedScan | None:

@@ -1,6 +1,6 @@
 """Rebuilds a missing shard from k others in bounded memory."""
 
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
 import msgspec
@@ -171,12 +171,27 @@ async def _rebuild_stripes(
             raise ShardRebuildError(f"only {len(sources)} of the {ref.k} required shards are left")
         unread = [index for index in shard_read_order(ref.blob, sources) if index not in good]
         await gather_all(map(read, unread[: ref.k - len(good)]))
+    return reconstruct_shard(ref, geometry, bodies, good, wanted, first)
+
+
+def reconstruct_shard(
+    ref: BlobRef,
+    geometry: StripeGeometry,
+    bodies: Mapping[int, Buffer],
+    good: Mapping[int, Sequence[memoryview]],
+    wanted: int,
+    first: int,
+) -> bytes:
+    """Compute shard `wanted` from k others, given their bytes from stripe `first` on.
+
+    `good` holds the verified fragments of each of the `bodies`.
+    """
     # Use the sources' checksum format, because an older gateway may be unable to read the newer one.
     sample = max(good)
     is_placed = checksum_bytes(good[sample][0]) != memoryview(bodies[sample])[:CHECKSUM_SIZE_BYTES]
     codec = codec_for(ref.k, ref.m)
     pieces: list[Buffer] = []
-    for number, stripe in enumerate(range(first, last)):
+    for number, stripe in enumerate(range(first, first + len(good[sample]))):
         have: dict[int, Buffer] = {index: views[number] for index, views in good.items()}
         rebuilt = codec.reconstruct(have, [wanted], geometry.stripe_bytes(stripe))[wanted]
         seed = stripe_checksum_seed(

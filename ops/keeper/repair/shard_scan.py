@@ -45,7 +45,7 @@ delayed.
 BLOBS_PER_NODE = 64
 LOOKUPS_PER_CALL = 256
 """The number of lookups of one blob on one drive per request to a node."""
-_BLOB_SHARING_PREFIXES = (keys.OBJECTS, keys.APPEND_BASES, *keys.HISTORY_RECORD_PREFIXES)
+BLOB_SHARING_PREFIXES = (keys.OBJECTS, keys.APPEND_BASES, *keys.HISTORY_RECORD_PREFIXES)
 
 
 class ShardLocation(msgspec.Struct, frozen=True):
@@ -270,7 +270,7 @@ async def _objects_sharing_blobs(metastore: Metastore, start: bytes) -> _RecordP
     ):
         named = [(kv.key, keys.record_key_of_reference(kv.key)) for kv in kvs]
         left = [
-            (reference, key) for reference, key in named if key.startswith(_BLOB_SHARING_PREFIXES)
+            (reference, key) for reference, key in named if key.startswith(BLOB_SHARING_PREFIXES)
         ]
         while True:
             records = await metastore.get_many([key for _, key in left]) if left else ()

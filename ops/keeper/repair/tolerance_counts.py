@@ -2,32 +2,37 @@
 
 Blobs are grouped by the set of drives that hold them, so the result follows a drive that goes
 offline or returns without another scan. Every shard scan of repair updates the count. In between,
-this job runs its own slow scan to include new writes.
+this job runs its own slow scan to include new writes. That scan also finds any blob that is
+incomplete although no restart or write has given a reason to check it.
 """
 
-from collections.abc import Callable, Mapping
+import math
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import aclosing
 from typing import NamedTuple
 
 import msgspec
 
-from gateway.objects.store import ObjectStore
 from ops.keeper.job_status import BlobAmount, RedundancyCount
+from ops.keeper.repair.catch_up.follower import CatchUp, CatchUpContext
+from ops.keeper.repair.catch_up.records import FINISHED_COUNT_KEY, RUNNING_COUNT_KEY
+from ops.keeper.repair.catch_up.rules import needs_repair
+from ops.keeper.repair.catch_up.saved_counts import CounterState, decode_count, encode_count
 from ops.keeper.repair.class_usage import ClassUsage
 from ops.keeper.repair.loss_tolerance import loss_tolerance
-from ops.keeper.repair.placement_view import PlacementView
+from ops.keeper.repair.placement_view import PlacementView, drive_order
 from ops.keeper.repair.shard_scan import (
     LocatedBlob,
+    ScanPosition,
+    ShardLocation,
     blobs_per_lookup,
     locate_blobs,
     scan_blob_pages,
 )
 from placement.drive_classes import drive_class_of
 from placement.ids import DriveId
-from placement.metastore.interface import Metastore
-from placement.runtime.clock import Clock
 from placement.runtime.progress import note_progress
 from placement.schemes import Scheme
-from storage_node.interface import NodeInterface
 
 DRIVE_SETS_MAX = 1 << 16
 """The most drive sets that are counted separately, which takes about 20 MB with 100 drives.
@@ -36,14 +41,13 @@ A store has about one set per partition and scheme in use.
 """
 LOST = -1
 """The drive-loss tolerance reported for an unreadable blob, however many shards it lacks."""
-PAUSE_FACTOR = 9.0
-"""The pause after each page, as a multiple of the time that the page took."""
+TIME_SHARE = 0.01
+"""The share of a keeper's time that counting may take."""
+SAVED_UP_SECONDS_MAX = 2.0
+"""The most unused time that a count may catch up on, so that a small store is counted quickly."""
+STEP_SECONDS_MAX = 0.5
 RECOUNT_INTERVAL_SECONDS = 60.0
-RECOUNT_DELAY_FACTOR = 10.0
-"""The minimum delay before the next count, as a multiple of the last count's duration.
-
-Together with the pauses, this limits counting to about 1% of a keeper's time.
-"""
+SAVE_INTERVAL_SECONDS = 300.0
 
 
 class BlobTotal(msgspec.Struct, frozen=True):
@@ -144,6 +148,35 @@ class RedundancyCounter:
         self._m = max([0, *self.coarse])
         self.is_complete = False
 
+    def state(self) -> CounterState:
+        size = (len(self._bits) + 7) // 8
+        held = [
+            (
+                masks.k,
+                masks.alone.to_bytes(size, "little"),
+                [mask.to_bytes(size, "little") for mask in masks.others],
+                total.blobs,
+                total.size_bytes,
+            )
+            for masks, total in self.held.items()
+        ]
+        coarse = {left: (total.blobs, total.size_bytes) for left, total in self.coarse.items()}
+        return CounterState(
+            list(self._bits), held, coarse, self._m, sorted(self.schemes), self.is_complete
+        )
+
+    @classmethod
+    def from_state(cls, state: CounterState) -> "RedundancyCounter":
+        counter = cls()
+        counter._bits = {drive: bit for bit, drive in enumerate(state.drives)}
+        for k, alone, others, blobs, size_bytes in state.held:
+            first, *rest = [int.from_bytes(mask, "little") for mask in (alone, *others)]
+            counter.held[DriveMasks(k, first, tuple(rest))] = BlobTotal(blobs, size_bytes)
+        counter.coarse = {left: BlobTotal(*total) for left, total in state.coarse.items()}
+        counter._m, counter.schemes = state.m, set(state.schemes)
+        counter.is_complete = state.is_complete
+        return counter
+
     def _drive_bitmasks_of(self, blob: LocatedBlob) -> DriveMasks:
         masks = []
         seen = shared = 0
@@ -163,67 +196,185 @@ class RedundancyCounter:
         return DriveMasks(blob.ref.k, alone, tuple(sorted(others)))
 
 
+class _RunningCount(msgspec.Struct):
+    """A count up to `position`. `began_at_seconds` is a Unix time."""
+
+    counter: RedundancyCounter
+    epoch: int
+    began_at_seconds: float
+    save_at: float
+    position: ScanPosition = ScanPosition()
+    is_saved: bool = False
+    damaged: set[bytes] = msgspec.field(default_factory=set)
+
+
 class ToleranceCounts:
     """The background job that keeps counting blobs by how many more drives they can lose."""
 
     def __init__(
         self,
-        metastore: Metastore,
-        objects: ObjectStore,
-        nodes: Mapping[str, NodeInterface],
+        context: CatchUpContext,
         view: Callable[[], PlacementView],
-        clock: Clock,
+        catch_up: Callable[[], CatchUp | None],
     ) -> None:
-        self._metastore = metastore
-        self._objects = objects
-        self._nodes = nodes
+        """`catch_up` returns the catch-up, provided that the last shard scan left nothing undone."""
+        self._metastore = context.metastore
+        self._objects = context.objects
+        self._nodes = context.nodes
         self._view = view
-        self._clock = clock
+        self._clock = context.clock
+        self._catch_up = catch_up
         self.damaged = 0
         """The number of records that the last count could not decode. A shard scan repairs them."""
         self.class_usage: ClassUsage | None = None
         """The schemes and drive classes that the last count found, until they are in the map."""
         self._newest: RedundancyCounter | None = None
+        self._running: _RunningCount | None = None
+        self._saved: tuple[int, CounterState] | None = None
         self._began_at = 0.0
-        self._recount_at = 0.0
+        self._recount_at = math.inf
+        self._time_left, self._time_added_at = SAVED_UP_SECONDS_MAX, self._clock.monotonic()
         self._cached_totals: tuple[frozenset[DriveId], dict[int, BlobTotal]] | None = None
 
     def store_scan_result(self, counter: RedundancyCounter, began: float, epoch: int) -> None:
         """Store the result of a scan that started at the monotonic time `began`, in map `epoch`."""
+        began_at = self._clock.now_ns() / 1e9 - (self._clock.monotonic() - began)
+        self._finish(_RunningCount(counter, epoch, began_at, save_at=0.0))
+
+    def _finish(self, count: _RunningCount) -> None:
+        counter = count.counter
         schemes = frozenset(Scheme(k, m, drive_class=name) for k, m, name in counter.schemes)
-        self.class_usage = ClassUsage(epoch, schemes, counter.is_complete)
-        now = self._clock.monotonic()
-        self._newest, self._cached_totals = counter, None
-        self._began_at = round(self._clock.now_ns() / 1e9 - (now - began), 3)
-        self._recount_at = now + max(RECOUNT_INTERVAL_SECONDS, RECOUNT_DELAY_FACTOR * (now - began))
+        self.class_usage = ClassUsage(count.epoch, schemes, counter.is_complete)
+        self._newest, self._cached_totals, self._running = counter, None, None
+        self._began_at = round(count.began_at_seconds, 3)
+        self._recount_at = self._clock.monotonic() + RECOUNT_INTERVAL_SECONDS
+
+    async def load(self, since: int) -> None:
+        """Take over the counts that belong to a checkpoint, and continue counting at once."""
+        stored = await self._metastore.get_many([FINISHED_COUNT_KEY, RUNNING_COUNT_KEY])
+        finished, running = [decode_count(kv, since) for kv in stored]
+        self._newest = self._cached_totals = self._running = self._saved = None
+        self._recount_at = now = self._clock.monotonic()
+        if finished is not None:
+            saved, state = finished
+            self._newest, self._saved = RedundancyCounter.from_state(state), (since, state)
+            self._began_at = saved.began_at_seconds
+        if running is not None:
+            saved, state = running
+            counter, save_at = RedundancyCounter.from_state(state), now + SAVE_INTERVAL_SECONDS
+            self._running = _RunningCount(
+                counter, saved.epoch, saved.began_at_seconds, save_at, saved.position, is_saved=True
+            )
+
+    async def save(self) -> None:
+        """Store the latest count for the next leader, if it has changed."""
+        if (catch_up := self._catch_up()) is None or self._newest is None:
+            return
+        since, state = catch_up.checkpoint.since, self._newest.state()
+        if (since, state) != self._saved:
+            value = encode_count(
+                state,
+                since=since,
+                epoch=0,
+                began_at_seconds=self._began_at,
+                position=ScanPosition(),
+            )
+            await catch_up.store(FINISHED_COUNT_KEY, value)
+            self._saved = since, state
 
     async def work(self) -> None:
-        """Recount the blobs by redundancy if due. The first count comes from the shard scan.
+        """Continue the count, or begin one if it is due. The first comes from the shard scan.
 
-        The old count is kept while a drive that may return is offline, because a new count would
-        miss its shards.
+        Nothing is counted while a drive that may return is offline, because its shards would be
+        missed.
         """
-        is_due = self._newest is not None and self._clock.monotonic() >= self._recount_at
-        if not is_due or self._view().awaited:
+        began = self._clock.monotonic()
+        earned, self._time_added_at = (began - self._time_added_at) * TIME_SHARE, began
+        self._time_left = min(
+            max(self._time_left, -SAVED_UP_SECONDS_MAX) + earned, SAVED_UP_SECONDS_MAX
+        )
+        if began < self._recount_at or self._time_left <= 0 or not self._can_count():
             return
-        began = turn = self._clock.monotonic()
-        counter, epoch = RedundancyCounter(), self._view().placement.map.epoch
-        damaged: set[bytes] = set()
-        replaced = self._newest
-        # An unreadable part table counts as one lost blob.
+        if (count := self._running) is None:
+            count = self._running = _RunningCount(
+                RedundancyCounter(),
+                self._view().placement.map.epoch,
+                self._clock.now_ns() / 1e9,
+                began + SAVE_INTERVAL_SECONDS,
+            )
+        try:
+            until = began + min(self._time_left, STEP_SECONDS_MAX)
+            is_complete = await self._count_pages(count, until)
+        finally:
+            self._time_left -= self._clock.monotonic() - began
+        if count is not self._running:
+            return  # a shard scan has stored a newer count
+        self.damaged = max(len(count.damaged), 0 if is_complete else self.damaged)
+        if is_complete:
+            self._finish(count)
+            await self.save()
+        await self._save_position(count, is_complete=is_complete)
+
+    def _can_count(self) -> bool:
+        view, catch_up = self._view(), self._catch_up()
+        return not (view.awaited or view.absent) and (catch_up is None or catch_up.is_settled)
+
+    async def _count_pages(self, count: _RunningCount, until: float) -> bool:
+        """Count pages of blobs until the monotonic time `until`. Return True after the last."""
         size = blobs_per_lookup(len(self._nodes))
-        async for page in scan_blob_pages(self._metastore, self._objects, blobs_min=size):
-            damaged.update(kv.key for kv in page.damaged)
-            counter.is_complete &= not (page.damaged or page.unlisted)
-            for blob in await locate_blobs(page.refs, self._nodes, self._view().placement):
-                counter.add(blob)
-            note_progress()
-            await self._clock.sleep((self._clock.monotonic() - turn) * PAUSE_FACTOR)
-            turn = self._clock.monotonic()
-        self.damaged = len(damaged)
-        # A count that a shard scan has stored since is newer than the start of this one.
-        if not self._view().awaited and self._newest is replaced:
-            self.store_scan_result(counter, began, epoch)
+        pages = scan_blob_pages(self._metastore, self._objects, count.position, size)
+        async with aclosing(pages):
+            async for page in pages:
+                found = await locate_blobs(page.refs, self._nodes, self._view().placement)
+                if not self._can_count():
+                    return False
+                for blob in self._after_repair(found):
+                    count.counter.add(blob)
+                count.damaged.update(kv.key for kv in page.damaged)
+                # An unreadable part table counts as one lost blob.
+                count.counter.is_complete &= not (page.damaged or page.unlisted)
+                count.position = page.next
+                note_progress()
+                if self._clock.monotonic() >= until:
+                    return False
+        return True
+
+    def _after_repair(self, found: Sequence[LocatedBlob]) -> Sequence[LocatedBlob]:
+        """Hand the blobs that need repair to the catch-up, and return all as they will be then.
+
+        Status reports them until they are repaired. The count would do so until the next count.
+        """
+        view = self._view()
+        faulty = {
+            blob.ref: drive_order(view, blob)[: blob.ref.k + blob.ref.m]
+            for blob in found
+            if needs_repair(view, blob) and blob.tolerance >= 0
+        }
+        if not faulty or not (catch_up := self._catch_up()) or not catch_up.suspect(list(faulty)):
+            return found
+        repaired = [
+            LocatedBlob(ref, {i: [ShardLocation(d.node, d.drive_id)] for i, d in enumerate(drives)})
+            for ref, drives in faulty.items()
+        ]
+        return [blob for blob in found if blob.ref not in faulty] + repaired
+
+    async def _save_position(self, count: _RunningCount, *, is_complete: bool) -> None:
+        """Store a long count's progress now and then, and delete it at the end."""
+        now = self._clock.monotonic()
+        if (catch_up := self._catch_up()) is None:
+            return
+        if is_complete and count.is_saved:
+            await catch_up.store(RUNNING_COUNT_KEY, None)
+        elif not is_complete and now >= count.save_at:
+            count.save_at, count.is_saved = now + SAVE_INTERVAL_SECONDS, True
+            value = encode_count(
+                count.counter.state(),
+                since=catch_up.checkpoint.since,
+                epoch=count.epoch,
+                began_at_seconds=count.began_at_seconds,
+                position=count.position,
+            )
+            await catch_up.store(RUNNING_COUNT_KEY, value)
 
     def status(self, live: frozenset[DriveId]) -> RedundancyCount | None:
         """Return the latest count of blobs by redundancy, or None if there is none yet."""

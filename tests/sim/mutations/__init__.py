@@ -3,6 +3,7 @@
 from tests.sim.mutations import (
     appends,
     bucket_history,
+    catch_up,
     drives,
     health,
     idle,
@@ -23,6 +24,7 @@ __all__ = [
     "Mutation",
     "appends",
     "bucket_history",
+    "catch_up",
     "drives",
     "health",
     "idle",

@@ -148,6 +148,35 @@ PROMISES = (
         "the keeper removes damage marks before it starts a shard scan",
         ("marks_are_removed_after_the_scan",),
     ),
+    # Checkpoints
+    Promise(
+        "a restart costs what was written meanwhile",
+        (
+            "checkpoints_are_never_used",
+            "absences_change_signatures",
+            "scans_do_not_wait_for_absent_drives",
+        ),
+    ),
+    Promise(
+        "a drive is spared the scan only if it still holds its position at the checkpoint",
+        ("any_position_is_trusted", "only_the_latest_position_is_compared"),
+    ),
+    Promise(
+        "the new blobs of an absent, reopened or marked drive are checked before status is ok",
+        (
+            "new_blobs_are_not_checked",
+            "reopened_drives_are_not_suspected",
+            "marked_drives_are_not_suspected",
+            "taken_marks_leave_no_trace",
+            "a_new_leader_suspects_no_drive",
+            "checked_blobs_are_never_checked_again",
+        ),
+    ),
+    Promise(
+        "a checkpoint is void without the metadata's changes since",
+        ("compacted_changes_count_as_none", "checkpoints_outlive_a_restore"),
+    ),
+    Promise("a paced scan finds what no checkpoint shows", ("the_count_repairs_nothing",)),
     Promise(
         "the backlog of garbage is bounded; past the bound overwrites slow down",
         ("garbage_grows_without_bound",),

@@ -1,7 +1,5 @@
 """Scenarios: faults that last long enough for a false claim of the health function to count."""
 
-import copy
-
 from gateway.metadata import keys
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import Put
@@ -54,7 +52,7 @@ async def node_returns_from_a_snapshot_within_its_lease(context: ScenarioContext
     world, host = context.world, "node2"
     (name,), (drive,) = world.mounts[host], context.faults.of_host(host)
     world.nodes[host].kill(power=True)
-    snapshot = copy.deepcopy(world.disks[name])
+    snapshot = world.disks[name].snapshot()
     await context.nemesis.restart(host, at_once=True)
     await context.sleep(5.0)
     watch = HealthWatch(world)
@@ -64,7 +62,7 @@ async def node_returns_from_a_snapshot_within_its_lease(context: ScenarioContext
 
     context.cut("keeper0", host)
     world.nodes[host].kill(power=True)
-    snapshot.lose_power(loses_all=True)  # puts back the snapshot's index, which is a real file
+    snapshot.restore()
     world.disks[name] = snapshot
     world.ledger.record_lost_drive(drive)
     world.start_node(host)

@@ -9,7 +9,7 @@ import asyncio
 import heapq
 import itertools
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 
 from ops.keeper.framework.layout import RangeLayout
 from ops.keeper.framework.roster import Assignment, KeeperReport, KeeperRoster
@@ -33,7 +33,7 @@ POLL_SECONDS = 0.5
 IDLE_POLL_SECONDS = 1.0
 PUBLISH_INTERVAL_SECONDS = 1.0
 SAVE_INTERVAL_SECONDS = 20.0
-"""Repair saves its progress after this much work. Shorter work is simply redone after a restart."""
+"""Repair saves its progress after this much work, and when it has nothing left to do."""
 RETRY_SECONDS = 300.0
 """The delay before a repair pass with failures is repeated, unless its drives change first."""
 NODE_RETRY_SECONDS = 1.0
@@ -91,6 +91,9 @@ class RangeLeader:
         self._retry_at = self._publish_at = 0.0
         self._published: KeeperReport | None = None
         self._unsaved_seconds = 0.0
+        self._has_ended = False
+        """Whether the last pass has ended since the progress was saved."""
+        self._absent = view().absent
         self._examined = self._bytes_before = 0
         """The blobs examined since repair was last idle, and the bytes stored before that."""
 
@@ -216,7 +219,13 @@ class RangeLeader:
 
         In a small store, listing everything costs less than finding the affected partitions.
         """
-        signatures = PartitionSignatures(self._view())
+        view = self._view()
+        signatures = PartitionSignatures(view)
+        before, self._absent = self._absent, view.absent
+        if (
+            view.absent - before
+        ):  # the blobs that these drives share with a lost one are more urgent
+            self._reset_priorities(self._passes)
         is_small = self._plan.pass_size > self._layout.range_size
         if self._signed == (signatures.of_all_drives, is_small):
             return
@@ -227,9 +236,11 @@ class RangeLeader:
                 await asyncio.sleep(0)
         self._plan.set_signatures(current)
         self._signed, self._needs_planning = (signatures.of_all_drives, is_small), True
-        for one in self._passes:
-            if self._plan.has_changed(one.signatures):
-                one.reset_priority()
+        self._reset_priorities([p for p in self._passes if self._plan.has_changed(p.signatures)])
+
+    def _reset_priorities(self, passes: Iterable[PartitionPass]) -> None:
+        for one in passes:
+            one.reset_priority()
         self._queue = sorted((one.priority, arrival, one) for _, arrival, one in self._queue)
 
     def _plan_passes(self, term: RangeLeadership, *, has_new_requests: bool) -> None:
@@ -305,6 +316,7 @@ class RangeLeader:
         if has_failed or one.misplaced:
             self._failed |= dict.fromkeys(one.signatures, 0) | {one.first: one.misplaced}
         if not self._passes:
+            self._has_ended = True
             self.wake()
 
     async def _report_progress(self) -> None:
@@ -318,8 +330,8 @@ class RangeLeader:
             self._publish_at = self._clock.monotonic() + PUBLISH_INTERVAL_SECONDS
         if done:
             await records.close_requests(self._metastore, done)
-        if self._unsaved_seconds >= SAVE_INTERVAL_SECONDS:
+        if self._unsaved_seconds >= SAVE_INTERVAL_SECONDS or (self._has_ended and not self._passes):
             if progress := self._plan.unsaved_progress():
                 await records.save_progress(self._metastore, progress)
                 self._plan.mark_saved(progress)
-            self._unsaved_seconds = 0.0
+            self._unsaved_seconds, self._has_ended = 0.0, False

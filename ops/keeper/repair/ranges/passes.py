@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
@@ -12,12 +13,14 @@ from ops.keeper.framework.layout import id_fraction
 from ops.keeper.repair.blob_repair import REPAIR_ERRORS, BlobRepair, BlobRepairs
 from ops.keeper.repair.drive_listing import PAGE_KEYS, ShardLocations, list_blobs
 from ops.keeper.repair.placement_view import PlacementView, count_misplaced
+from ops.keeper.repair.ranges.small_blobs import SmallBlobBatch, next_batch_size
 from ops.keeper.repair.ranges.suspects import RepairNeedEstimator
 from ops.keeper.repair.ranges.terms import RangeLeadership
 from ops.keeper.repair.shard_scan import LocatedBlob, locate_blobs
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
 from placement.runtime.clock import Clock
+from storage_node.formats.shard import ShardEnvelope
 from storage_node.interface import MOVE_PRIORITY, NodeInterface
 
 INITIAL_PASS_PRIORITY = -1
@@ -142,30 +145,45 @@ class PartitionPass:
         deadline = self._clock.monotonic() + STEP_TIME_LIMIT_SECONDS
         room = asyncio.Semaphore(CONCURRENT_BLOBS_PER_PARTITION * len(self.signatures))
 
-        async def repair(suspect: SuspectBlob) -> None:
-            await self._repair(nodes, view, suspect)
+        async def repair(suspect: SuspectBlob, envelope: ShardEnvelope | None) -> None:
+            await self._repair(nodes, view, suspect, envelope)
             room.release()
 
+        queue, repairs = deque(suspects), self._repairs
         async with asyncio.TaskGroup() as group:
-            for suspect in suspects:
-                if suspect.priority > priority:
-                    self._first_skipped = self._first_skipped or suspect.blob
-                    self._skipped += 1
-                    self._suspects_in_page -= 1
-                elif self._clock.monotonic() < deadline:
+            while queue and self._clock.monotonic() < deadline:
+                batch = self._take_batch(queue, priority)
+                left = await _repair_small_blobs(self._term, repairs, nodes, view, batch, priority)
+                self._suspects_in_page -= len(batch) - len(left)
+                self.examined += len(batch) - len(left)
+                for suspect, envelope in left:
                     await room.acquire()
-                    await self._repairs.start(group, suspect.priority, partial(repair, suspect))
-                else:
-                    return suspect.blob
-        return None
+                    await repairs.start(group, suspect.priority, partial(repair, suspect, envelope))
+        return queue[0].blob if queue else None
+
+    def _take_batch(self, queue: deque[SuspectBlob], priority: int) -> list[SuspectBlob]:
+        """Take the next blobs up to `priority`, and remember to come back for the others."""
+        batch: list[SuspectBlob] = []
+        while queue and len(batch) < self._repairs.batch_size:
+            if (suspect := queue.popleft()).priority <= priority:
+                batch.append(suspect)
+            else:
+                self._first_skipped = self._first_skipped or suspect.blob
+                self._skipped += 1
+                self._suspects_in_page -= 1
+        return batch
 
     async def _repair(
-        self, nodes: Mapping[str, NodeInterface], view: PlacementView, suspect: SuspectBlob
+        self,
+        nodes: Mapping[str, NodeInterface],
+        view: PlacementView,
+        suspect: SuspectBlob,
+        envelope: ShardEnvelope | None,
     ) -> None:
         repairs = self._repairs
         try:
             async with repairs.lock_blob(suspect.blob):
-                envelope = await repairs.identify_used_blob(nodes, *suspect)
+                envelope = envelope or await repairs.identify_used_blob(nodes, *suspect)
                 if envelope is not None:
                     ref = blob_ref_from_envelope(envelope)
                     # A larger index comes from a damaged drive index.
@@ -180,6 +198,23 @@ class PartitionPass:
             log.debug("blob %s was not examined: %s", suspect.blob.hex(), error)
         self._suspects_in_page -= 1
         self.examined += 1
+
+
+async def _repair_small_blobs(
+    term: RangeLeadership,
+    repairs: BlobRepairs,
+    nodes: Mapping[str, NodeInterface],
+    view: PlacementView,
+    suspects: Sequence[SuspectBlob],
+    priority: int,
+) -> list[tuple[SuspectBlob, ShardEnvelope | None]]:
+    """Repair what a batch can. Return the other blobs, with the envelopes of those known to be used."""
+    if not suspects:
+        return []
+    batch = SmallBlobBatch(repairs, nodes, view, priority, term.delete_surplus)
+    left = await batch.repair({suspect.blob: suspect.shards for suspect in suspects})
+    repairs.batch_size = next_batch_size(repairs.batch_size, len(suspects), len(left))
+    return [(suspect, left[suspect.blob]) for suspect in suspects if suspect.blob in left]
 
 
 async def repair_known_blobs(
@@ -198,5 +233,14 @@ async def repair_known_blobs(
             await BlobRepair(repairs, nodes, view, blob).repair(term.delete_surplus)
 
     async with asyncio.TaskGroup() as group:
-        for blob in found:
-            await repairs.start(group, MOVE_PRIORITY, partial(repair, blob))
+        while found:
+            some, found = found[: repairs.batch_size], found[repairs.batch_size :]
+            batch = [
+                SuspectBlob(BlobId(blob.ref.blob), blob.shards, MOVE_PRIORITY) for blob in some
+            ]
+            priority = min(max(b.tolerance, 0) if b.missing else MOVE_PRIORITY for b in some)
+            left = await _repair_small_blobs(term, repairs, nodes, view, batch, priority)
+            unfinished = {suspect.blob for suspect, _ in left}
+            for blob in some:
+                if blob.ref.blob in unfinished:
+                    await repairs.start(group, MOVE_PRIORITY, partial(repair, blob))

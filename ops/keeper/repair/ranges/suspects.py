@@ -36,15 +36,15 @@ class PartitionSignatures:
     """Computes a number for each partition that changes when its drives or their states change.
 
     A partition needs repair if its signature differs from the one at its last repair. That is how a
-    lost drive, or a change of the map, concerns only its own partitions.
+    lost drive, or a change of the map, concerns only its own partitions. A short absence changes no
+    signature: nothing can be repaired until the drive returns, and the shard scan then asks for it.
     """
 
     def __init__(self, view: PlacementView) -> None:
         self._view = view
         self._widths = sorted({scheme.width for scheme in schemes_in_use(view.placement.map)})
         self._states = {
-            drive.slot: drive.drive_id
-            + bytes([drive.drive_id in view.live, drive.drive_id in view.awaited])
+            drive.slot: drive.drive_id + bytes([drive.drive_id in view.present, 0])
             for drive in view.placement.map.drives
         }
         epoch = view.placement.map.epoch.to_bytes(8, "big")
@@ -58,7 +58,7 @@ class PartitionSignatures:
 
     def _drives_of(self, placement: Placement, partition: Partition) -> list[MapDrive]:
         """Return a partition's preferred drives for every width, and the spares that are needed."""
-        live = self._view.live
+        live = self._view.present
         drives: list[MapDrive] = []
         for width in self._widths:
             drives += placement.preferred_drives(partition, width)
@@ -89,6 +89,7 @@ class RepairNeedEstimator:
         for earlier in view.earlier_maps:  # a new drive has yet to receive its shards
             self._trusted &= {drive.drive_id for drive in earlier.drives}
         self._widths: dict[tuple[str, Partition, int], list[int]] = {}
+        self._priorities: dict[object, int | None] = {}
 
     def priority(self, blob: BlobId, shards: ShardLocations) -> int | None:
         """Return how urgently a blob seems to need repair, or None if it does not.
@@ -96,6 +97,14 @@ class RepairNeedEstimator:
         That is the number of drives that it can still lose if a shard can be rebuilt, and
         `MOVE_PRIORITY` if shards are only misplaced.
         """
+        # Blobs of one partition nearly always have their shards on the same drives.
+        held = tuple([(index, *locations) for index, locations in shards.items()])
+        layout = self._view.placement.partition(blob), drive_class_of(blob), held
+        if layout not in self._priorities:
+            self._priorities[layout] = self._estimate_priority(blob, shards)
+        return self._priorities[layout]
+
+    def _estimate_priority(self, blob: BlobId, shards: ShardLocations) -> int | None:
         placement, seen = self._view.placement.of_blob(blob), max(shards) + 1
         partition = placement.partition(blob)
         priority = None

@@ -2,21 +2,23 @@
 
 import asyncio
 from collections.abc import Sequence
+from unittest import mock
 
 import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
+from ops.keeper.framework.layout import RangeLayout
 from ops.keeper.repair import scan_job
 from ops.keeper.repair import shard_scan as inventory
 from ops.keeper.repair.node_runs import NodeProcessIds
+from ops.keeper.repair.ranges.records import RangeRequest, post_requests
 from ops.keeper.repair.repair import RepairCoordination
 from ops.keeper.repair.scan_state import load_scan
-from placement.buffer import Buffer
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.ids import BlobId
 from placement.metastore.interface import DeleteRange, Txn, key_exists_condition
-from storage_node.interface import PutShardRequest, ShardHolder, ShardId, ShardOutcome
+from storage_node.interface import ShardHolder, ShardId
 from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.repair_cluster import (
     DRIVES,
@@ -60,30 +62,27 @@ async def test_scan_resumes_where_a_node_failed_to_respond(monkeypatch: pytest.M
         await cluster.repair.work()
 
 
-async def test_blobs_with_small_shards_are_repaired_concurrently() -> None:
+@pytest.mark.parametrize("objects", [300, 900])
+async def test_small_blobs_are_rebuilt_with_few_requests(objects, monkeypatch) -> None:
     """With one flush per blob, rebuilding a drive of small objects would take days."""
-    cluster = await create_filled_cluster()
+    cluster = await create_filled_cluster(objects, partitions=4)
+    await cluster.repair.work()
+    before = cluster.bodies()
     cluster.wipe(DRIVES[1])
     cluster.live = frozenset(DRIVES)
-    put, under_way, most = cluster.node.put, 0, 0
-
-    async def flushed(
-        shards: Sequence[PutShardRequest],
-        payload: Sequence[Buffer],
-        *,
-        background: bool = False,
-    ) -> tuple[ShardOutcome, ...]:
-        nonlocal under_way, most
-        under_way += 1
-        most = max(most, under_way)
-        await asyncio.sleep(0.001)
-        under_way -= 1
-        return await put(shards, payload, background=background)
-
-    cluster.node.put = flushed  # type: ignore[method-assign]
-    await cluster.repair.work()
-    assert most > 8
-    assert cluster.repair.progress.tolerance == 2
+    await post_requests(
+        cluster.metastore, RangeLayout(4), RangeRequest(everything=True, slots=(1,))
+    )
+    calls = mock.Mock()
+    for owner, name in (
+        *((cluster.node, name) for name in ("stat", "get", "put")),
+        *((cluster.metastore, name) for name in ("get_many", "read")),
+    ):
+        calls.attach_mock(spy := mock.AsyncMock(side_effect=getattr(owner, name)), name)
+        monkeypatch.setattr(owner, name, spy)
+    await cluster.repair.finish_passes()
+    assert cluster.bodies() == before
+    assert len(calls.mock_calls) < 50 + objects / 10
 
 
 async def test_object_deleted_while_the_scan_waits_does_not_count_as_lost() -> None:

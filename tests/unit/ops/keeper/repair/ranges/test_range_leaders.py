@@ -8,7 +8,7 @@ import pytest
 from ops.keeper.framework.layout import RangeLayout
 from ops.keeper.framework.roster import ClusterRoster
 from ops.keeper.repair import blob_repair
-from ops.keeper.repair.ranges import leader, passes, plan, records
+from ops.keeper.repair.ranges import leader, passes, plan, records, small_blobs
 from ops.keeper.repair.repair import RepairCoordination
 from ops.keeper.repair.shard_scan import locate_blobs
 from placement.cluster_map import DriveState
@@ -180,6 +180,7 @@ async def test_a_restarted_keeper_skips_the_partitions_that_were_done(large_stor
 
 async def test_bytes_left_are_estimated_during_a_rebuild(monkeypatch):
     monkeypatch.setattr(blob_repair, "BLOBS_AT_ONCE", 1)
+    monkeypatch.setattr(small_blobs, "SHARD_SIZE_BYTES_MAX", -1)
     cluster = await create_filled_cluster(objects=200, drives=MANY[:12])
     repair = cluster.repair
     await repair.work()

@@ -1,0 +1,67 @@
+"""Lists the blobs of the records that were written between two revisions."""
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
+from gateway.metadata import keys
+from gateway.metadata.records import ObjectRecord, PartRecord, Record, RecordError, UploadRecord
+from gateway.metadata.snapshots import SnapshotPart
+from gateway.objects.errors import ObjectsError
+from gateway.objects.store import ObjectStore
+from ops.keeper.repair.catch_up.records import ChangedBlob
+from ops.keeper.repair.shard_scan import BLOB_SHARING_PREFIXES, blobs_of
+from ops.keeper.tolerant_reads import try_decode
+from placement.metastore.interface import KeyValue, Metastore
+from placement.metastore.transactions import EVERYTHING_AFTER
+from placement.runtime.progress import note_progress
+
+_RECORD_TYPES: tuple[tuple[tuple[bytes, ...], type[Record]], ...] = (
+    ((keys.VERSIONS, *BLOB_SHARING_PREFIXES), ObjectRecord),
+    ((keys.PARTS,), PartRecord),
+    ((keys.UPLOADS,), UploadRecord),
+    ((keys.SNAPSHOT_PARTS,), SnapshotPart),
+)
+
+
+class BlobsUnknown(Exception):
+    """A record or its part table is unreadable, so its blobs cannot be listed."""
+
+
+async def iter_changed_blobs(
+    metastore: Metastore, objects: ObjectStore, after: int, until: int
+) -> AsyncGenerator[ChangedBlob]:
+    """Yield the blobs of the records written after revision `after`, at least up to `until`.
+
+    Raises RevisionCompacted and BlobsUnknown.
+    """
+    if after >= until:
+        return
+    # A watch of all keys is sure to report the revision `until`.
+    batches = metastore.watch(b"\0", EVERYTHING_AFTER, start_revision=after + 1)
+    async with aclosing(batches):  # type: ignore[type-var]
+        async for batch in batches:
+            for event in batch.events:
+                if not event.deleted:
+                    for blob in await _blobs_of_change(metastore, objects, event.kv):
+                        yield blob
+            if batch.revision >= until:
+                return
+            note_progress()
+
+
+async def _blobs_of_change(
+    metastore: Metastore, objects: ObjectStore, kv: KeyValue
+) -> list[ChangedBlob]:
+    kind = next((kind for prefixes, kind in _RECORD_TYPES if kv.key.startswith(prefixes)), None)
+    if kind is None:
+        return []
+    if (record := try_decode(kind, kv)) is None:
+        raise BlobsUnknown("a new record is damaged")
+    try:
+        refs = await blobs_of(record, objects)
+    except (ObjectsError, RecordError) as error:
+        (current,) = await metastore.get_many([kv.key])
+        if current is not None and current.mod_revision == kv.mod_revision:
+            raise BlobsUnknown(f"a new part table cannot be read: {error}") from error
+        return []  # The object was deleted, or a later change lists its parts.
+    return [ChangedBlob(ref=ref, key=kv.key, revision=kv.mod_revision) for ref in refs]
