@@ -306,7 +306,7 @@ class ShardScan:
         """Take over an earlier leader's checkpoint, and the result of its scan if it has one."""
         restarts = self._restarts
         catch_up = await CatchUp.resume(self._context)
-        summary, cluster = catch_up and catch_up.checkpoint.summary, view.placement.map
+        summary, cluster = catch_up.checkpoint.summary if catch_up else None, view.placement.map
         # Only a scan of this leader's own term may close an epoch (see `epoch_closing`).
         if summary and (summary.epoch != cluster.epoch or cluster.open_epochs):
             summary = None

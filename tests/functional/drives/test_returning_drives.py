@@ -24,7 +24,12 @@ def put_many(s3, bucket):
 def checked_when_ok(read_status):
     """Wait for the state `ok`, and return how many blobs the keeper has checked since it began."""
     statuses = []
-    eventually(lambda: statuses.append(read_status()) or statuses[-1]["state"] == "ok", 90)
+
+    def is_ok():
+        statuses.append(read_status())
+        return statuses[-1]["state"] == "ok"
+
+    eventually(is_ok, 90)
     return statuses[-1]["duties"]["repair"]["walked"]
 
 

@@ -1,5 +1,8 @@
 """Scenarios: after a restart only new blobs are checked, and yet none is missed."""
 
+# Scenarios reach into running processes, and replace attributes of modules.
+# mypy: disable-error-code="attr-defined,union-attr,var-annotated"
+
 import math
 from contextlib import AbstractContextManager
 from unittest import mock

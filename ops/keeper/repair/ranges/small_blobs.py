@@ -70,7 +70,7 @@ class _Task(NamedTuple):
 
 class _NewShard(NamedTuple):
     task: _Task
-    index: int
+    number: int
     envelope: bytes
     body: Buffer
 
@@ -224,7 +224,7 @@ class SmallBlobBatch:
         sizes: dict[DriveId, int] = {}
         for shard in shards:
             drive, size = (
-                shard.task.targets[shard.index].drive_id,
+                shard.task.targets[shard.number].drive_id,
                 len(shard.envelope) + len(shard.body),
             )
             if drive not in sizes or sizes[drive] + size > PUT_SIZE_BYTES_MAX:
@@ -236,7 +236,7 @@ class SmallBlobBatch:
 
     async def _put(self, shards: Sequence[_NewShard]) -> None:
         """Store shards on one drive, and add those that it has accepted to their blobs' locations."""
-        drive, counts = shards[0].task.targets[shards[0].index], self._repairs.counts
+        drive, counts = shards[0].task.targets[shards[0].number], self._repairs.counts
         puts, offset = [], 0
         for task, index, envelope, body in shards:
             blob = BlobId(task.blob.ref.blob)
