@@ -70,7 +70,9 @@ class MinioHealth:
         topology = self._context.objects.topology
         cluster = topology.map
         writable = [
-            d for d in cluster.drives if drive_accepts_writes(d) and d.slot in topology.writable
+            d
+            for d in cluster.drives
+            if drive_accepts_writes(d) and d.slot in topology.health.writable
         ]
         return _Availability(
             reads_work=await _are_all_partitions_readable(cluster, topology.offline),

@@ -16,11 +16,11 @@ from gateway.operations.objects.encryption import generate_encryption_key
 async def read_free_space(context: Context, _request: MinioAdminRequest) -> Any:
     """Return each disk's free space and the erasure schemes. A shared disk counts once."""
     topology = context.objects.topology
-    reports = {report.drive: report for report in await topology.poll()}
+    reports = {report.drive: report for report in await topology.health.poll()}
     disks = {
         (drive.host, report.device or report.drive): report.free_bytes
         for drive in topology.map.drives
-        if drive.slot in topology.writable and (report := reports.get(drive.drive_id))
+        if drive.slot in topology.health.writable and (report := reports.get(drive.drive_id))
     }
     classes = [("", topology.map.scheme), *topology.map.schemes.classes]
     schemes = {name: str(scheme) for name, scheme in classes}

@@ -46,7 +46,7 @@ async def _read_quota(context: Context, bucket: str) -> Quota:
 async def storage_info(context: Context, _request: MinioAdminRequest) -> dict[str, Any]:
     """Describe each drive, with the space of its filesystem unless its node does not respond."""
     topology = context.objects.topology
-    reports = {report.drive: report for report in await topology.poll()}
+    reports = {report.drive: report for report in await topology.health.poll()}
     disks = []
     for drive in topology.map.drives:
         if drive.state is DriveState.OUT:

@@ -60,7 +60,7 @@ class LocalSmallReader:
         return self._read_stripe(ref, blob, order[: ref.k], length)
 
     def _read_replica(self, blob: BlobId, drives: Sequence[MapDrive], length: int) -> bytes | None:
-        unhealthy = self._topology.unhealthy
+        unhealthy = self._topology.health.unhealthy
         for index, drive in enumerate(drives):
             node = self._sync_reader_for_node(drive.node)
             if node is None or drive.slot in unhealthy:
@@ -79,7 +79,7 @@ class LocalSmallReader:
     def _read_stripe(
         self, ref: BlobRef, blob: BlobId, drives: Sequence[MapDrive], length: int
     ) -> bytes | None:
-        unhealthy = self._topology.unhealthy
+        unhealthy = self._topology.health.unhealthy
         name = drives[0].node
         node = self._sync_reader_for_node(name)
         if node is None or len(drives) < ref.k:

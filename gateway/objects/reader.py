@@ -67,12 +67,12 @@ class BlobReader:
         self._context = context
         topology = context.topology
         orders = topology.candidate_drives_per_map(self.blob, ref.k + ref.m)
-        loads, first = topology.loads, None
+        loads, first = topology.health.loads, None
         if ref.k == 1:
-            first = choose_copy_to_read(orders[0][: 1 + ref.m], topology.unhealthy, loads)
+            first = choose_copy_to_read(orders[0][: 1 + ref.m], topology.health.unhealthy, loads)
         local = local_shard_indices(orders[0][: ref.k + ref.m], context.nodes)
         self._plan = ReadPlan(
-            ref.k, ref.m, orders, topology.unhealthy, loads.loaded, first or 0, local
+            ref.k, ref.m, orders, topology.health.unhealthy, loads.loaded, first or 0, local
         )
         self._failed: set[ShardSource] = set()
         """The failures while fetching the current batch of stripes. Earlier ones are forgotten,
@@ -81,7 +81,9 @@ class BlobReader:
         self._bad: list[tuple[ShardSource, ShardOutcome]] = []
         self._degraded = False
         self._offline_indices = {
-            i for i, drive in enumerate(orders[0][: ref.k]) if topology.is_offline(drive.drive_id)
+            i
+            for i, drive in enumerate(orders[0][: ref.k])
+            if topology.health.is_offline(drive.drive_id)
         }
         self._read_ahead: dict[ShardSource, _Request] = {}
         self._next_step: ReadStep | None = None
@@ -118,7 +120,8 @@ class BlobReader:
             await self._start_read_ahead(next_step, fetch.awaited_sources)
         for location, outcome in self._bad:
             if not (
-                outcome is ShardOutcome.MISSING and self._context.topology.is_slow(location.drive)
+                outcome is ShardOutcome.MISSING
+                and self._context.topology.health.is_slow(location.drive)
             ):
                 self._context.report(location, self.blob)
         self._bad.clear()
@@ -147,7 +150,7 @@ class BlobReader:
         offset, length = _shard_range(self.geometry, step)
         if length < SEPARATE_REQUEST_SIZE_BYTES_MIN or len(step.indices) < self._ref.k:
             return
-        loads = self._context.topology.loads
+        loads = self._context.topology.health.loads
         for location in locations:
             if (node := self._context.nodes.get(location.node)) is not None:
                 shard = ShardId(self.blob, location.index)
@@ -170,7 +173,7 @@ class BlobReader:
         self._plan.record_failure(location)
         self._failed.add(location)
         if outcome is ShardOutcome.DRIVE_FAILED:
-            self._context.topology.record_outcome(location.drive, outcome)
+            self._context.topology.health.record_outcome(location.drive, outcome)
         else:
             self._bad.append((location, outcome))
             # Report this even if the read fails, so that status knows. With several stripes, the
@@ -189,7 +192,7 @@ class BlobReader:
         """
         self._plan.record_failure(location)
         self._failed.add(location)
-        self._context.topology.record_slow(location.drive)
+        self._context.topology.health.record_slow(location.drive)
 
     def unreadable_error(self, good_count: int) -> BlobDamaged:
         """Return the error for a blob of which only `good_count` shards could be read."""
@@ -209,7 +212,7 @@ class BlobReader:
             try:
                 (found,) = await node.locate([self.blob])
             except PeerUnavailable:
-                self._context.topology.record_unreachable(name)
+                self._context.topology.health.record_unreachable(name)
                 continue
             locations += (ShardSource(info.shard.index, info.drive, name) for info in found)
         self._plan.add_search_results(locations, self._failed)
@@ -299,7 +302,7 @@ class _StripeFetch:
             locations = tuple(rest)
             reads = self._build_requests(locations)
         task = asyncio.ensure_future(
-            read_and_track_load(client, reads, self._context.topology.loads)
+            read_and_track_load(client, reads, self._context.topology.health.loads)
         )
         self._pending[task] = locations
 
@@ -333,7 +336,7 @@ class _StripeFetch:
                         self._reader.record_timeout(location)
                 continue
             except PeerUnavailable:
-                self._context.topology.record_unreachable(locations[0].node)
+                self._context.topology.health.record_unreachable(locations[0].node)
                 for location in locations:
                     self._reader.record_failure(location, ShardOutcome.DRIVE_FAILED)
                 continue
@@ -379,7 +382,7 @@ class _StripeFetch:
         if self._resent and location not in self._resent:
             for other in self._plan.outstanding:
                 if other in self._resent:
-                    self._context.topology.record_slow(other.drive)
+                    self._context.topology.health.record_slow(other.drive)
         return True
 
 

@@ -66,7 +66,7 @@ class RemoteSmallReader:
         return codec_for(ref.k, ref.m).decode(fragments, size)
 
     def _choose_shards(self, order: Sequence[MapDrive], k: int) -> Sequence[int] | None:
-        unhealthy, loads = self._topology.unhealthy, self._topology.loads
+        unhealthy, loads = self._topology.health.unhealthy, self._topology.health.loads
         if k == 1:
             index = choose_copy_to_read(order, unhealthy, loads)
             return None if index is None else (index,)
@@ -110,6 +110,6 @@ class RemoteSmallReader:
     async def _request(
         self, node: NodeInterface, reads: Sequence[GetShardRequest], responses: _Responses
     ) -> None:
-        got = await read_and_track_load(node, reads, self._topology.loads)
+        got = await read_and_track_load(node, reads, self._topology.health.loads)
         for read, data in zip(reads, got, strict=True):
             responses[read.shard.index] = data

@@ -55,7 +55,7 @@ class _ShardSearch:
         self._note_offline_drives()
         for ref in self._incomplete:
             good = len(self._found[ref.blob])
-            if good + len(topology.recovering) >= ref.k:
+            if good + len(topology.health.recovering) >= ref.k:
                 continue  # recovering drives do not know all their shards yet
             text = f"only {good} of the {ref.k} required shards are left"
             if good + len(self._offline) >= ref.k:
@@ -68,7 +68,7 @@ class _ShardSearch:
     def _expected_nodes(self) -> set[str]:
         """Return the nodes that a write would choose for the shards, given drive health."""
         names: set[str] = set()
-        unhealthy = self._topology.unhealthy
+        unhealthy = self._topology.health.unhealthy
         for ref in self._incomplete:
             width = ref.k + ref.m
             order = self._topology.placement.read_order(BlobId(ref.blob), width)
@@ -80,7 +80,7 @@ class _ShardSearch:
         refs = self._incomplete
         blobs = [BlobId(ref.blob) for ref in refs]
         self._note_offline_drives()
-        unusable = self._topology.offline - self._topology.recovering
+        unusable = self._topology.offline - self._topology.health.recovering
         tasks = [asyncio.create_task(self._locate_shards_on_node(name, blobs)) for name in names]
         try:
             for response in asyncio.as_completed(tasks):
@@ -102,6 +102,6 @@ class _ShardSearch:
             async with asyncio.timeout(NODE_TIMEOUT_SECONDS):
                 return await self._nodes[name].locate(blobs)
         except (PeerUnavailable, TimeoutError):
-            self._topology.record_unreachable(name)
+            self._topology.health.record_unreachable(name)
             self._note_offline_drives()
             return ()

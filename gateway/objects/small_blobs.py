@@ -53,7 +53,7 @@ async def store_small_blob_shards(
         failed = _record_outcomes(results, targets, staged, topology)
         tried.update(drive.drive_id for drive in targets.values())
         order = topology.write_order(BlobId(staged.ref.blob))
-        targets = replacement_drives(plan, failed, order, topology.writable, tried)
+        targets = replacement_drives(plan, failed, order, topology.health.writable, tried)
         if not targets:
             break
         results = await batcher.put(_messages_by_node(targets, shards))
@@ -81,7 +81,7 @@ def _record_outcomes(
         if outcome is ShardOutcome.STORED:
             staged.stored[index] = drive
         else:
-            topology.record_outcome(drive.drive_id, outcome)
+            topology.health.record_outcome(drive.drive_id, outcome)
             failed.add(index)
     return failed
 
@@ -245,7 +245,7 @@ class ShardBatcher:
             if (node := self._nodes.get(name)) is not None:
                 outcomes = await node.put(message.puts, message.payload)
         except PeerUnavailable:
-            self._topology.record_unreachable(name)
+            self._topology.health.record_unreachable(name)
         except Exception as error:
             message.fail(error)
         finally:

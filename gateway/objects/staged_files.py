@@ -52,7 +52,7 @@ class ShardFileWriter:
         shards: list[StagedShard] = []
         for index, response in enumerate(opened):
             if isinstance(response, ShardOutcome):
-                self._topology.record_outcome(plan.targets[index].drive_id, response)
+                self._topology.health.record_outcome(plan.targets[index].drive_id, response)
             else:
                 shards.append(response)
         if len(shards) == len(opened):
@@ -91,7 +91,7 @@ class ShardFileWriter:
         finally:
             for index in staged.failed:
                 drive = staged.plan.targets[index].drive_id
-                self._topology.record_outcome(drive, writer.failed_shard_outcome(index))
+                self._topology.health.record_outcome(drive, writer.failed_shard_outcome(index))
             if not succeeded:
                 await asyncio.shield(self.abort(staged))
 
@@ -120,7 +120,7 @@ class ShardFileWriter:
                 staged.stored[index] = plan.targets[index]
             else:
                 staged.failed.add(index)
-                self._topology.record_outcome(plan.targets[index].drive_id, outcomes[index])
+                self._topology.health.record_outcome(plan.targets[index].drive_id, outcomes[index])
         return set(staged.stored)
 
     async def abort(self, staged: StagedFiles) -> None:
@@ -143,7 +143,7 @@ class ShardFileWriter:
         try:
             outcome = await self._nodes[node].append(staged.shards[index], buffers)
         except PeerUnavailable:
-            self._topology.record_unreachable(node)
+            self._topology.health.record_unreachable(node)
             return False
         return outcome in (ShardOutcome.DONE, ShardOutcome.STORED)
 
@@ -162,7 +162,7 @@ class ShardFileWriter:
             try:
                 await on_node(name, indices)
             except PeerUnavailable:
-                self._topology.record_unreachable(name)
+                self._topology.health.record_unreachable(name)
 
         if len(by_node) == 1:
             ((name, indices),) = by_node.items()

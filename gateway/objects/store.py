@@ -292,7 +292,7 @@ class ObjectStore:
         drive. Also raises it if the time limit for the commit (the write window) has passed,
         because the shards may have been swept, and if the blob's drive class has been retired.
         """
-        self._topology.evict_cached_damage_marks(
+        self._topology.damage_marks.forget(
             [
                 keys.damage_mark_key(self._topology.partition(BlobId(staged.ref.blob)), d.slot)
                 for d in self._topology.map.drives
@@ -334,7 +334,7 @@ class ObjectStore:
             try:
                 await self._nodes[name].delete(shards)
             except PeerUnavailable:
-                self._topology.record_unreachable(name)
+                self._topology.health.record_unreachable(name)
 
     # Reading
 
@@ -407,18 +407,18 @@ class ObjectStore:
         The commit must use that condition even if a newer map is known by then. An id whose
         partition has no slow drive is best, because its shards never have to move.
         """
-        topology, slow = self._topology, self._topology.slow_slots
+        topology, slow = self._topology, self._topology.health.slow_slots
         # The suffix of a metadata snapshot's ids leaves no room for a drive class.
         by_size = group is None or not group.endswith(SNAPSHOT_ID_SUFFIX)
         for _ in range(BLOB_ID_ATTEMPTS_MAX):
             blob = self._random_blob_id(group)
-            plan = topology.plan_write(blob, size_bytes, scheme, by_size=by_size)
+            plan = topology.plans.plan_write(blob, size_bytes, scheme, by_size=by_size)
             if plan is None:
                 raise _too_few_drives_error(topology, scheme)
             if not slow or slow.isdisjoint([d.slot for d in (*plan.preferred, *plan.targets)]):
                 break
         assert plan is not None
-        return topology.bind_blob_id(blob, plan), plan, topology.map_compare
+        return topology.plans.bind_blob_id(blob, plan), plan, topology.map_compare
 
     def _random_blob_id(self, group: GroupId | None) -> BlobId:
         """Return a random id, which ends in `SNAPSHOT_ID_SUFFIX` for a metadata snapshot."""
@@ -498,7 +498,9 @@ class ObjectStore:
         if plan.avoided_slots:
             # A drive's recovery starts a scan, so only a later commit needs a mark.
             compares += (self._topology.slow_hardware_compare,)
-            displaced += tuple(s for s in plan.avoided_slots if s not in self._topology.slow_slots)
+            displaced += tuple(
+                s for s in plan.avoided_slots if s not in self._topology.health.slow_slots
+            )
         if len(stored) == plan.scheme.width and not plan.skipped_slots and not displaced:
             if plan.reduced_width:
                 self.counts.degraded_writes += 1
@@ -523,7 +525,7 @@ class ObjectStore:
                     for slot in slots
                 ]
             else:
-                marks = await self._topology.ensure_damage_marks(partition, slots)
+                marks = await self._topology.damage_marks.ensure(partition, slots)
                 compares += tuple(map(key_exists_condition, marks))
         return StoredBlob(blob.ref, compares, tuple(puts), plan.reduced_width)
 
@@ -562,11 +564,13 @@ def _fits_memory(ref: BlobRef) -> bool:
 
 def _too_few_drives_error(topology: Topology, scheme: Scheme | None) -> NotEnoughDrives:
     wanted = scheme or topology.map.scheme
-    is_full = topology.is_blocked_by_full_drives(wanted)
+    is_full = topology.plans.is_blocked_by_full_drives(wanted)
     if name := wanted.drive_class:
-        count = topology.writable_count(name)
+        count = topology.plans.writable_count(name)
         return (DriveClassFull if is_full else DriveClassUnavailable)(
             f"{count} {name} drives are writable, which is too few for {wanted}"
         )
     kind = StoreFull if is_full else NotEnoughDrives
-    return kind(f"{len(topology.writable)} drives are writable, which is too few for {wanted}")
+    return kind(
+        f"{len(topology.health.writable)} drives are writable, which is too few for {wanted}"
+    )

@@ -187,18 +187,22 @@ class BackgroundJobs:
         rebuild all the shards that it does not list yet.
         """
         topology = self._clients.topology
-        live = frozenset(d.drive_id for d in topology.map.drives if d.slot in topology.writable)
-        recovering = topology.recovering
+        live = frozenset(
+            d.drive_id for d in topology.map.drives if d.slot in topology.health.writable
+        )
+        recovering = topology.health.recovering
         waits = self._waits() | recovering
-        slow = frozenset(d.drive_id for d in topology.map.drives if d.slot in topology.slow_slots)
+        slow = frozenset(
+            d.drive_id for d in topology.map.drives if d.slot in topology.health.slow_slots
+        )
         return PlacementView(
             topology.placement,
             live - recovering,
             waits,
-            topology.lost,
+            topology.health.lost,
             topology.earlier_maps,
             slow,
-            topology.unreachable - waits,
+            topology.health.unreachable - waits,
         )
 
     def readable_drives(self) -> frozenset[DriveId]:
@@ -535,7 +539,7 @@ class BackgroundJobs:
             misplaced_shards=scan.misplaced if scan.epoch else None,
             due=scan.due,
             unseen=len(scan.unseen),
-            away=len(topology.map.drives) - len(topology.writable),
+            away=len(topology.map.drives) - len(topology.health.writable),
             missing=scan.missing,
             reported=totals.quarantined,
             rebuilt=totals.rebuilt,
@@ -642,6 +646,7 @@ class BackgroundJobs:
 
     def _is_quarantine_idle(self, begun: float) -> bool:
         topology = self._clients.topology
-        return not self.repair.quarantine.waiting and topology.is_stable_without_repairs_since(
-            begun
+        return (
+            not self.repair.quarantine.waiting
+            and topology.health.is_stable_without_repairs_since(begun)
         )

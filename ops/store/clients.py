@@ -167,7 +167,7 @@ async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
     nodes = {NODE: node}
     clock, randomness = StoreClock(metastore, MachineClocks()), SystemRandomness()
     topology = Topology(nodes, metastore, clock)
-    rpc.on_connect.append(partial(topology.record_connected, NODE))
+    rpc.on_connect.append(partial(topology.health.record_connected, NODE))
     await topology.start()
     await wait_for_metadata(clock.start)
     return await _wait_for_settings(
@@ -227,7 +227,7 @@ async def connect_cluster(
     await wait_for_metadata(view.start, patient=patient)
 
     def on_connect(node: str) -> None:
-        topology.record_connected(node)
+        topology.health.record_connected(node)
 
     nodes = NodeDirectory(
         view,
@@ -375,9 +375,9 @@ async def _wait_for_nodes(topology: Topology, view: MembershipView) -> None:
     loop = asyncio.get_running_loop()
     end = loop.time() + NODE_CONNECT_SECONDS
     registered = [d.slot for d in topology.map.drives if d.drive_id in view.drives]
-    while loop.time() < end and not topology.writable.issuperset(registered):
+    while loop.time() < end and not topology.health.writable.issuperset(registered):
         await asyncio.sleep(0.05)
-        await topology.poll()
+        await topology.health.poll()
 
 
 def _build_clients(

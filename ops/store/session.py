@@ -21,7 +21,7 @@ async def cluster_session(settings: ClusterSettings) -> AsyncIterator[Clients]:
         end = loop.time() + NODE_WAIT_SECONDS
         while loop.time() < end and not await _all_nodes_respond(clients):  # noqa: ASYNC110 - no event
             await asyncio.sleep(0.05)
-        await clients.topology.poll()
+        await clients.topology.health.poll()
         yield clients
     finally:
         await clients.close()

@@ -167,7 +167,7 @@ def worker(drives: int, partitions: int, hosts: int, zones: int, ancestors: int)
     def use(topology: Topology) -> None:
         for blob in blobs:
             for size_bytes, width in ((1, 3), (1 << 20, 6)):
-                topology.plan_write(blob, size_bytes)
+                topology.plans.plan_write(blob, size_bytes)
                 topology.expected_drives(blob, width)
 
     def nanoseconds(lookup: Callable[[BlobId, int], object]) -> int:
@@ -180,7 +180,7 @@ def worker(drives: int, partitions: int, hosts: int, zones: int, ancestors: int)
     row: Row = {
         "case": f"worker, {drives} drives, {partitions} partitions, {ancestors} earlier maps",
         "first_use_cpu_ms": round(cpu_ms(lambda: use(topology)) - cpu_ms(lambda: use(topology))),
-        "small_put_lookup_ns": nanoseconds(topology.plan_write),
+        "small_put_lookup_ns": nanoseconds(topology.plans.plan_write),
         "small_get_lookup_ns": nanoseconds(topology.expected_drives),
     }
     topology = asyncio.run(topology_of(maps, nodes))
@@ -211,7 +211,7 @@ async def polls(drives: int, partitions: int, hosts: int, zones: int) -> list[Ro
         nonlocal replies
         replies, before = 0, time.thread_time()
         for _ in range(POLL_ROUNDS):
-            await (topology.poll() if every_node else topology.poll_due_nodes())
+            await (topology.health.poll() if every_node else topology.health.poll_due_nodes())
         seconds = time.thread_time() - before
         for client in clients.values():
             await client.close()

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 import gateway.objects.content.compressed
+import gateway.objects.drives.health
 import gateway.objects.store
-import gateway.objects.topology
 import ops.keeper.gc.garbage
 import ops.keeper.gc.orphan_rules
 import ops.keeper.gc.sweep_plan
@@ -211,7 +211,7 @@ class World:
         for instance in self.gateways:
             await instance.ready
         self.observer = await connect(self.process("observer"), self.network, self.etcd)
-        self.observer.topology._tasks[1].cancel()  # the observer does not poll nodes
+        self.observer.topology.health._tasks[0].cancel()  # the observer does not poll nodes
         maker = Client(self, self.process("maker"))
         await make_bucket(maker)
         await make_versioned(maker)
@@ -331,7 +331,7 @@ def prepare(world: World) -> None:
     gateway.objects.content.compressed.FRAME_SIZE_BYTES = (
         30_000  # so small objects have several frames
     )
-    gateway.objects.topology.POLL_SECONDS = POLL_SECONDS
+    gateway.objects.drives.health.POLL_SECONDS = POLL_SECONDS
     ops.keeper.gc.garbage.GRACE_SECONDS = world.profile.garbage_seconds
     ops.keeper.gc.orphan_rules.RETENTION_HOURS = 0.0  # the hardest case for slow commits
     ops.keeper.gc.sweep_plan.SMALL_STORE_SHARDS_PER_DRIVE = 0  # sweep as in a large store

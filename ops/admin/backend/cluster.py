@@ -83,7 +83,7 @@ class ClusterDeployment:
         drives = topology.map.drives
         reached = {drive.slot for drive in drives if drive.drive_id not in topology.offline}
         return why_drives_are_unready(
-            len(reached | topology.writable), len(drives), topology.map.scheme.m
+            len(reached | topology.health.writable), len(drives), topology.map.scheme.m
         ) or why_clock_is_unready(self._surveyor.recent_clock_offsets())
 
     async def observe(self) -> DeploymentObservation:

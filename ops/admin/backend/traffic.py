@@ -71,7 +71,9 @@ class WorkerTraffic:
     async def _sample(self) -> RequestCounts:
         total, clients = await self.workers.request_counts(), self._clients
         self.failed_reads.sample(
-            total.unreadable_reads, clients.clock.monotonic(), clients.topology.outage_seen_at
+            total.unreadable_reads,
+            clients.clock.monotonic(),
+            clients.topology.health.outage_seen_at,
         )
         if clients.member is not None:  # `serve` has no other gateway to tell
             await self.tenants.publish_if_due()

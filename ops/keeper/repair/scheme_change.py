@@ -102,7 +102,7 @@ class ObjectReencoder:
             return True
         topology = self._objects.topology
         name = without_retired_class(topology.map, scheme).drive_class
-        return not name or topology.writable_count(name) >= scheme.width
+        return not name or topology.plans.writable_count(name) >= scheme.width
 
     def with_storage_class(
         self, record: ObjectRecord, storage_class: str, bucket_scheme: RecordedScheme | None

@@ -193,7 +193,7 @@ async def test_missing_drives_fail_the_write_and_cause_no_repairs(tmp_path):
         async with canary_of(store) as (canary, clients):
 
             def has_lost(count):
-                return len(clients.topology.writable) == 3 - count
+                return len(clients.topology.health.writable) == 3 - count
 
             for lost, failures in ((1, []), (2, ["write"])):
                 os.rename(store.directory / f"drive{lost}", tmp_path / f"lost{lost}")

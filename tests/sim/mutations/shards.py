@@ -24,6 +24,7 @@ import storage_node.drive.reader
 from gateway.metadata import keys
 from gateway.metadata.objects.commits import Commits
 from gateway.metadata.objects.read_leases import LongReadTracker
+from gateway.objects.drives.damage_marks import DamageMarks
 from gateway.objects.shard_presence import _ShardSearch
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
@@ -171,10 +172,10 @@ def marks_are_removed_after_the_scan(world: World) -> None:
 def writes_leave_no_marks(world: World) -> None:
     """Write no damage mark for a drive that a write skipped."""
 
-    async def unmarked(self: Topology, *ignored: Any) -> list[bytes]:
+    async def unmarked(self: DamageMarks, *ignored: Any) -> list[bytes]:
         return []
 
-    Topology.ensure_damage_marks = unmarked
+    DamageMarks.ensure = unmarked
 
 
 @mutation("an epoch closes when its moves are verified", "moves")
@@ -289,7 +290,7 @@ def retried_commits_ignore_placement(world: World) -> None:
 
     async def renew(self: ObjectStore, staged: Any) -> Any:
         partition = self._topology.partition(BlobId(staged.ref.blob))
-        self._topology.evict_cached_damage_marks(
+        self._topology.damage_marks.forget(
             [keys.damage_mark_key(partition, drive.slot) for drive in self._topology.map.drives]
         )
         await self._topology.refresh()

@@ -4,6 +4,7 @@
 # mypy: disable-error-code="attr-defined,assignment,misc,method-assign,arg-type"
 
 from gateway.objects import store, topology
+from gateway.objects.drives import write_plans
 from ops.keeper.repair import placement_view
 from ops.keeper.repair.scan_job import ShardScan
 from ops.keeper.speeds import monitor
@@ -12,7 +13,7 @@ from tests.sim.mutations.registry import ALWAYS, mutation
 
 @mutation("writes replace slow drives with spares", "fair")
 def writes_use_slow_drives(world):
-    topology.avoid_slow_drives = lambda plan, *_: plan
+    write_plans.avoid_slow_drives = lambda plan, *_: plan
 
 
 @mutation("new blobs get partitions without slow drives", "fair")

@@ -359,13 +359,13 @@ class ScenarioContext:
     def freeze_map(self, keeper: int) -> None:
         """Stop a keeper from receiving newer cluster maps."""
         topology = self._topology_of(keeper)
-        following = topology._tasks[0]
-        following.cancel()
+        assert topology._watch is not None
+        topology._watch.cancel()
         topology._load_cluster_maps = _nothing_new  # type: ignore[method-assign,assignment]
 
     def without_polls(self, keeper: int) -> AbstractContextManager[object]:
         """Return a context in which a keeper does not poll nodes for drive reports."""
-        return mock.patch.object(self._topology_of(keeper), "_poll_node", mock.AsyncMock())
+        return mock.patch.object(self._topology_of(keeper).health, "_poll_node", mock.AsyncMock())
 
     def _topology_of(self, keeper: int) -> Topology:
         jobs = self.world.keepers[keeper].jobs

@@ -109,14 +109,14 @@ async def drives_return_while_a_copy_locates_shards(context: ScenarioContext) ->
     # The search makes two passes over all nodes. The drives return during the second.
     calls = [context.delay_call(NodeVerb.LOCATE, "gateway0") for _ in range(2 * len(nodes))]
     first_pass, second_pass = calls[: len(nodes)], calls[len(nodes) :]
-    with mock.patch.object(topology, "_poll_node", mock.AsyncMock()):
+    with mock.patch.object(topology.health, "_poll_node", mock.AsyncMock()):
         for host in nodes:
-            topology.record_unreachable(host)
+            topology.health.record_unreachable(host)
         copying = context.start(client.copy_of("k0", "k1"))
         await _wait_until_sent(context, first_pass)
         _deliver(first_pass)
         await _wait_until_sent(context, second_pass)
-    await topology.poll()
+    await topology.health.poll()
     _deliver(second_pass)
     await copying
 

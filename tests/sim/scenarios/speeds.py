@@ -64,7 +64,9 @@ async def a_link_is_slow_and_recovers(context: ScenarioContext) -> None:
     if scan.progress.misplaced or await scan.has_damage_marks():
         raise InvariantViolation("repair has work left although every blob is complete")
     rates.clear()
-    await context.wait_until("the node recovers", lambda: not topology.slow_slots, RECOVERY_SECONDS)
+    await context.wait_until(
+        "the node recovers", lambda: not topology.health.slow_slots, RECOVERY_SECONDS
+    )
     await context.sleep(15.0)
     await _require_displaced_blobs(context, 0)
 
@@ -74,8 +76,9 @@ async def a_gateway_misses_the_recovery_of_a_node(context: ScenarioContext) -> N
     """A write that avoids the node after the scan must request another scan."""
     topology, rates = await _start_speed_check(context), context.world.network.bytes_per_second
     rates[context.of_rank(0).node] = TEN_MEGABITS
-    await context.wait_until("the node is slow", lambda: bool(topology.slow_slots))
-    topology._tasks[0].cancel()
+    await context.wait_until("the node is slow", lambda: bool(topology.health.slow_slots))
+    assert topology._watch is not None
+    topology._watch.cancel()
     rates.clear()
     await context.sleep(RECOVERY_SECONDS)
     await context.client(0).put()
@@ -104,7 +107,7 @@ async def a_drive_is_slow_and_recovers(context: ScenarioContext) -> None:
         raise InvariantViolation("a new blob has a shard on the slow drive")
     disk.added_flush_seconds = 0.0
     await context.wait_until(
-        "the drive recovers", lambda: not topology.slow_slots, RECOVERY_SECONDS
+        "the drive recovers", lambda: not topology.health.slow_slots, RECOVERY_SECONDS
     )
 
 

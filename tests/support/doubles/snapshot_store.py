@@ -69,7 +69,7 @@ class Store:
             }
         )
         await self.topology.refresh()
-        await self.topology.poll()
+        await self.topology.health.poll()
 
     async def put(self, kvs: dict[bytes, bytes]) -> None:
         items = list(kvs.items())

@@ -25,7 +25,7 @@ def health_of(rig: Rig, offline: Collection[int] = (), full: Collection[int] = (
     context.objects.topology.configure_mock(
         map=ClusterMap(Epoch(1), DRIVES, Scheme(4, 2)),
         offline=frozenset(DRIVES[number].drive_id for number in offline),
-        writable=frozenset(range(len(DRIVES))).difference(offline, full),
+        health=Mock(writable=frozenset(range(len(DRIVES))).difference(offline, full)),
     )
     return MinioHealth(context)
 

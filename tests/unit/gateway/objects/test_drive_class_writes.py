@@ -37,11 +37,11 @@ async def test_a_named_class_narrows_and_then_fails_while_small_objects_fall_bac
 ) -> None:
     async with running(four_ssds_and_six_hard_disks(tmp_path)) as f:
         first, second, *_ = f.all_drives()
-        f.topology.record_outcome(first, outcome)
+        f.topology.health.record_outcome(first, outcome)
         staged = await f.store.stage_bytes(bytes(40_000), scheme=ON_SSD)
         assert (staged.ref.k, staged.ref.m, staged.plan.reduced_width) == (1, 2, True)
         assert {drive.drive_class for drive in staged.plan.targets} == {SSD}
-        f.topology.record_outcome(second, outcome)
+        f.topology.health.record_outcome(second, outcome)
         with pytest.raises(error):
             await f.store.stage_bytes(bytes(40_000), scheme=ON_SSD)
         stored = await f.write(bytes(40_000))

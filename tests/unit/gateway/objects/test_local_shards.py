@@ -71,7 +71,7 @@ async def test_a_busy_remote_drive_adds_no_transfers_and_no_degraded_reads(
         for _ in range(20):
             stored = await f.write(LONG)
             busy = next(drive for drive in drives_of(f, stored.ref) if drive.node != LOCAL)
-            f.topology.loads.loaded = frozenset({busy.drive_id})
+            f.topology.health.loads.loaded = frozenset({busy.drive_id})
             before = memory_drive(f, busy).gets
             assert await f.read(stored) == LONG
             assert memory_drive(f, busy).gets == before
@@ -95,10 +95,10 @@ async def test_a_read_is_degraded_by_an_offline_drive_but_not_by_a_slow_one(clus
     async with running(cluster) as f:
         stored = await f.write(LONG)
         drive = drives_of(f, stored.ref)[0]
-        f.topology.record_slow(drive.drive_id)
+        f.topology.health.record_slow(drive.drive_id)
         assert await f.read(stored) == LONG
         assert f.store.counts.degraded_reads == 0
-        f.topology.record_unreachable(drive.node)
+        f.topology.health.record_unreachable(drive.node)
         assert await f.read(stored) == LONG
         assert f.store.counts.degraded_reads == 1
 

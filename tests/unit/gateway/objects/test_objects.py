@@ -131,7 +131,7 @@ async def test_blob_is_unavailable_when_too_many_drives_are_lost(
         for _ in range(2):  # both before and after the drives report the failure
             with pytest.raises(BlobUnavailable):
                 await f.read(stored)
-            await f.topology.poll()
+            await f.topology.health.poll()
 
 
 async def test_blob_is_unavailable_when_nodes_are_unreachable() -> None:
@@ -247,7 +247,7 @@ async def test_loaded_drive_is_read_last_until_its_load_drops(size: int) -> None
         node = f.nodes["n0"]
         (slow, *_) = node.drives.values()
         slow.slow_seconds = 0.03  # not slow enough to trigger a hedged read
-        loads = f.topology.loads
+        loads = f.topology.health.loads
         for _ in range(10):
             for stored in blobs:
                 assert await f.read(stored) == data
@@ -337,13 +337,13 @@ async def test_writes_need_at_least_m_plus_one_drives(tmp_path: Path) -> None:
     async with running(one_node(tmp_path)) as f:
         everyone = f.all_drives()
         f.fail(*everyone[:3])
-        await f.topology.poll()
+        await f.topology.health.poll()
         stored = await f.write(bytes(LARGE))
         assert stored.ref.k == 1
         assert stored.reduced_width
         assert await f.read(stored) == bytes(LARGE)
         f.fail(everyone[3])
-        await f.topology.poll()
+        await f.topology.health.poll()
         with pytest.raises(NotEnoughDrives):
             await f.write(b"x")
 
@@ -351,7 +351,7 @@ async def test_writes_need_at_least_m_plus_one_drives(tmp_path: Path) -> None:
 async def test_write_to_a_full_store_reports_that_it_is_full(tmp_path: Path) -> None:
     async with running(one_node(tmp_path)) as f:
         for drive in f.all_drives():
-            f.topology.record_outcome(drive, ShardOutcome.DRIVE_FULL)
+            f.topology.health.record_outcome(drive, ShardOutcome.DRIVE_FULL)
         for size in (1000, LARGE):
             with pytest.raises(StoreFull) as raised:
                 await f.write(bytes(size))
@@ -365,20 +365,20 @@ async def test_a_full_drive_takes_no_writes_and_is_still_read(tmp_path: Path) ->
     async with running(one_node(tmp_path)) as f:
         full = f.all_drives()[0]
         stored = await f.write(bytes(50_000))
-        f.topology.record_outcome(full, ShardOutcome.DRIVE_FULL)
-        assert len(f.topology.writable) == 5
-        assert not f.topology.unhealthy
+        f.topology.health.record_outcome(full, ShardOutcome.DRIVE_FULL)
+        assert len(f.topology.health.writable) == 5
+        assert not f.topology.health.unhealthy
         assert await f.read(stored) == bytes(50_000)
-        await f.topology.poll()
-        assert len(f.topology.writable) == 6
+        await f.topology.health.poll()
+        assert len(f.topology.health.writable) == 6
 
 
 async def test_a_failed_drive_is_used_again_once_it_reports_up(tmp_path: Path) -> None:
     async with running(one_node(tmp_path)) as f:
-        f.topology.record_outcome(f.all_drives()[0], ShardOutcome.DRIVE_FAILED)
-        assert len(f.topology.writable) == 5
-        await f.topology.poll()
-        assert len(f.topology.writable) == 6
+        f.topology.health.record_outcome(f.all_drives()[0], ShardOutcome.DRIVE_FAILED)
+        assert len(f.topology.health.writable) == 5
+        await f.topology.health.poll()
+        assert len(f.topology.health.writable) == 6
 
 
 @pytest.mark.parametrize("size", [50_000, LARGE])

@@ -53,7 +53,7 @@ class LargeCluster:
                 drive=drive, node=name, path="/d", condition="up", capacity_bytes=1, **place
             )
         self.topology = Topology(self.nodes, self.metastore, SystemClock(), view=self.view)
-        self.topology._schedule = PollSchedule(start=0)
+        self.topology.health._schedule = PollSchedule(start=0)
 
     def publish_last_condition(self, condition: str) -> None:
         record = self.view.drives[DRIVES[-1]]
@@ -73,7 +73,7 @@ async def create_cluster() -> LargeCluster:
     await cluster.metastore.txn(first_map(drives, Scheme(4, 2)))
     await cluster.topology.start()
     await cluster.topology.close()  # The scenario runs the rounds itself.
-    assert cluster.topology.writable == ALL_SLOTS
+    assert cluster.topology.health.writable == ALL_SLOTS
     return cluster
 
 
@@ -104,7 +104,7 @@ async def test_an_idle_process_of_serve_polls_only_after_trouble_or_a_long_time(
         for _ in range(count):
             await asyncio.sleep(0)
             clock.seconds += 1
-            await topology.poll_due_nodes()
+            await topology.health.poll_due_nodes()
 
     await run_rounds(5)
     polls = node.polls
@@ -114,7 +114,7 @@ async def test_an_idle_process_of_serve_polls_only_after_trouble_or_a_long_time(
     if is_notified:
         node.trouble.set()
     await run_rounds(1 if is_notified else int(SAFETY_POLL_SECONDS))
-    assert topology.writable == {1, 2}
+    assert topology.health.writable == {1, 2}
     await topology.close()
 
 
@@ -141,7 +141,7 @@ async def test_an_idle_process_of_a_cluster_polls_unless_heartbeats_arrive() -> 
                 beats.put_nowait(None)
             await asyncio.sleep(0)
             clock.seconds += 1
-            await topology.poll_due_nodes()
+            await topology.health.poll_due_nodes()
         return node.polls - before
 
     assert await count_polls(5, has_recent_heartbeat=False) == 5
@@ -165,7 +165,7 @@ def test_processes_spread_their_polls_over_the_nodes() -> None:
 async def test_a_healthy_large_cluster_is_polled_one_node_at_a_time() -> None:
     cluster = await create_cluster()
     for _ in range(50):
-        await cluster.topology.poll_due_nodes()
+        await cluster.topology.health.poll_due_nodes()
     assert {node.polls for node in cluster.nodes.values()} == {2}  # one poll was at the start
 
 
@@ -180,13 +180,13 @@ async def test_a_published_condition_is_noticed_in_one_round(
     cluster.last.drives[DRIVES[-1]].fails = outcome
     cluster.publish_last_condition(condition)
     for _ in range(3):
-        await cluster.topology.poll_due_nodes()
-        assert cluster.topology.writable == ALL_SLOTS - {49}
+        await cluster.topology.health.poll_due_nodes()
+        assert cluster.topology.health.writable == ALL_SLOTS - {49}
     assert cluster.last.polls == 2
     cluster.last.drives[DRIVES[-1]].fails = None
     cluster.publish_last_condition("up")
-    await cluster.topology.poll_due_nodes()
-    assert cluster.topology.writable == ALL_SLOTS
+    await cluster.topology.health.poll_due_nodes()
+    assert cluster.topology.health.writable == ALL_SLOTS
 
 
 @pytest.mark.parametrize("outcome", [ShardOutcome.DRIVE_FAILED, ShardOutcome.DRIVE_FULL])
@@ -194,30 +194,30 @@ async def test_a_drive_that_failed_one_operation_is_used_again_after_one_round(
     outcome: ShardOutcome,
 ) -> None:
     cluster = await create_cluster()
-    cluster.topology.record_outcome(DRIVES[-1], outcome)
-    assert cluster.topology.writable == ALL_SLOTS - {49}
-    await cluster.topology.poll_due_nodes()
-    assert cluster.topology.writable == ALL_SLOTS
+    cluster.topology.health.record_outcome(DRIVES[-1], outcome)
+    assert cluster.topology.health.writable == ALL_SLOTS - {49}
+    await cluster.topology.health.poll_due_nodes()
+    assert cluster.topology.health.writable == ALL_SLOTS
 
 
 async def test_a_slow_read_has_its_node_polled_until_the_node_responds() -> None:
     cluster = await create_cluster()
     cluster.last.down = True
-    cluster.topology.record_slow(DRIVES[-1])
-    assert cluster.topology.unhealthy == {49}
+    cluster.topology.health.record_slow(DRIVES[-1])
+    assert cluster.topology.health.unhealthy == {49}
     for _ in range(3):
-        await cluster.topology.poll_due_nodes()
+        await cluster.topology.health.poll_due_nodes()
         assert cluster.topology.offline == {DRIVES[-1]}
     cluster.last.down = False
-    await cluster.topology.poll_due_nodes()
-    assert cluster.topology.writable == ALL_SLOTS
+    await cluster.topology.health.poll_due_nodes()
+    assert cluster.topology.health.writable == ALL_SLOTS
 
 
 async def test_a_node_that_lost_its_lease_is_offline_only_if_it_does_not_respond() -> None:
     cluster = await create_cluster()
     del cluster.view.nodes[NAMES[-1]], cluster.view.drives[DRIVES[-1]]
-    await cluster.topology.poll_due_nodes()
+    await cluster.topology.health.poll_due_nodes()
     assert not cluster.topology.offline
     cluster.last.down = True
-    await cluster.topology.poll_due_nodes()
+    await cluster.topology.health.poll_due_nodes()
     assert cluster.topology.offline == {DRIVES[-1]}

@@ -44,7 +44,7 @@ async def test_read_timeouts_do_not_make_drives_unwritable(monkeypatch: pytest.M
             monkeypatch.setattr(node, "get", late)
         with pytest.raises(BlobUnavailable):
             await f.read(stored)
-        assert len(f.topology.writable) == 6
+        assert len(f.topology.health.writable) == 6
 
 
 async def test_read_ends_even_if_its_abandoned_calls_hang(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -58,7 +58,7 @@ async def test_read_ends_even_if_its_abandoned_calls_hang(monkeypatch: pytest.Mo
         async with asyncio.timeout(5):
             with pytest.raises(BlobUnavailable):
                 await f.read(stored)
-        assert len(f.topology.writable) == 6, "drives that are busy with reads take writes"
+        assert len(f.topology.health.writable) == 6, "drives that are busy with reads take writes"
 
 
 def count_gets(f: Fixture) -> int:

@@ -136,8 +136,8 @@ async def test_node_with_an_unknown_protocol_is_skipped() -> None:
         nodes = cast("dict[str, NodeInterface]", f.nodes)
         nodes["n1"] = NodeClient(cast("RpcClient", IncompatibleConnection()))
         assert await f.read(stored) == bytes(50_000)
-        await f.topology.poll()
-        assert len(f.topology.writable) == 4
+        await f.topology.health.poll()
+        assert len(f.topology.health.writable) == 4
         assert await f.read(await f.write(bytes(60_000))) == bytes(60_000)
 
 
@@ -156,7 +156,7 @@ async def test_drive_rebuilding_its_index_takes_writes_and_is_not_repaired() -> 
     await metastore.txn(map_of(1))
     topology = Topology({"n": RecoveringNode([drive])}, metastore, SystemClock())
     await topology.start()
-    assert topology.writable == {Slot(0)}
+    assert topology.health.writable == {Slot(0)}
     duties = SimpleNamespace(_clients=SimpleNamespace(topology=topology), _waits=frozenset)
     view = BackgroundJobs.view(cast("BackgroundJobs", duties))
     assert not view.live
@@ -178,8 +178,8 @@ async def test_drive_that_leaves_during_an_index_rebuild_is_offline() -> None:
     topology = Topology({"n": node}, metastore, SystemClock(), view=view)
     await topology.start()
     node.down = True
-    await topology.poll()
-    assert topology.recovering == {drive}  # the node may only be slow
+    await topology.health.poll()
+    assert topology.health.recovering == {drive}  # the node may only be slow
     await view.load()  # the node is not registered
-    assert topology.recovering == frozenset()
+    assert topology.health.recovering == frozenset()
     await topology.close()

@@ -460,7 +460,7 @@ async def test_keeper_that_stops_without_drives_or_metadata_logs_unwritten_chang
         await store.work()
         await store.put({b"j/late": b"x"})
         store.node.down = True
-        await store.topology.poll()
+        await store.topology.health.poll()
         await store.duty.finish()
         assert "were not written" in caplog.text
 
@@ -523,12 +523,12 @@ async def test_snapshot_waits_for_drives_and_then_continues(
     async with running_store(monkeypatch) as store:
         await store.fill(300)
         store.node.down = True
-        await store.topology.poll()
+        await store.topology.health.poll()
         assert not await store.duty.work()
         store.clock.seconds += 600
         assert store.duty.status().age_seconds >= 600
         store.node.down = False
-        await store.topology.poll()
+        await store.topology.health.poll()
         await store.work()
         assert (await store.rebuilt())[0] == await store.content()
 
@@ -570,7 +570,7 @@ async def test_interrupted_rebuild_starts_again(monkeypatch: pytest.MonkeyPatch)
         # Snapshots of the next incarnation are distinct from the previous ones and sort later.
         topology = Topology(store.nodes, fresh, store.clock)
         await topology.refresh()
-        await topology.poll()
+        await topology.health.poll()
         objects = ObjectStore(store.nodes, topology, store.clock, SeededRandomness(8), buffers=1)
         await store.work(SnapshotWriter(fresh, objects, store.clock, SeededRandomness(9)))
         await objects.close()

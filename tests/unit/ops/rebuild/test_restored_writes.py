@@ -29,7 +29,7 @@ async def take_offline(service: Service, count: int) -> None:
     """Take `count` of the six drives offline."""
     for number, drive in enumerate(service.node.drives.values()):
         drive.fails = ShardOutcome.DRIVE_FAILED if number < count else None
-    await service.topology.poll()
+    await service.topology.health.poll()
 
 
 def unrecorded_write(service: Service, kind: str, part: int = 0) -> UnrecordedWrite:

@@ -97,15 +97,15 @@ class Rig:
 
 async def test_a_drive_takes_writes_only_while_its_node_is_registered() -> None:
     rig = await Rig().open()
-    assert rig.topology.writable == {0, 1, 2}
+    assert rig.topology.health.writable == {0, 1, 2}
     await rig.registrars["n1"].close()
-    await eventually_async(lambda: rig.topology.writable == {0, 2}, 10)
+    await eventually_async(lambda: rig.topology.health.writable == {0, 2}, 10)
     # An unregistered node is still readable, because all leases can be lost at once.
     assert set(rig.nodes) == {"n0", "n1", "n2"}
     assert set(rig.nodes.live) == {"n0", "n2"}
     assert [d.shard for d in (await rig.nodes["n1"].locate([BLOB]))[0]] == []
     await rig.register("n1", [IDS[1]])
-    await eventually_async(lambda: rig.topology.writable == {0, 1, 2}, 10)
+    await eventually_async(lambda: rig.topology.health.writable == {0, 1, 2}, 10)
     assert rig.connected == ["n0", "n1", "n2"]
     await rig.close()
 
@@ -115,7 +115,7 @@ async def test_node_that_enables_tls_is_reconnected() -> None:
     await rig.registrars["n1"].close()
     await rig.register("n1", [IDS[1]], tls=True)
     await eventually_async(lambda: rig.connected == ["n0", "n1", "n2", "n1"], 10)
-    await eventually_async(lambda: rig.topology.writable == {0, 1, 2}, 10)
+    await eventually_async(lambda: rig.topology.health.writable == {0, 1, 2}, 10)
     await rig.close()
 
 
@@ -125,13 +125,13 @@ async def test_requests_for_a_moved_drive_go_to_its_new_node() -> None:
     rig.ports["n2"].drives[IDS[1]] = rig.ports["n1"].drives.pop(IDS[1])
     rig.registrars["n2"].update([drive(IDS[2], "n2"), drive(IDS[1], "n2")])
     await eventually_async(
-        lambda: rig.topology.writable == {0, 2} or 1 in rig.topology.writable, 10
+        lambda: rig.topology.health.writable == {0, 2} or 1 in rig.topology.health.writable, 10
     )
     await eventually_async(
         lambda: {d.drive_id: d.node for d in rig.topology.write_order(BLOB)}[IDS[1]] == "n2", 10
     )
-    await rig.topology.poll()
-    assert rig.topology.writable == {0, 1, 2}
+    await rig.topology.health.poll()
+    assert rig.topology.health.writable == {0, 1, 2}
     assert {d.node for d in rig.topology.map.drives} == {"n0", "n2"}
     await rig.close()
 
@@ -149,7 +149,7 @@ async def test_unregistered_node_is_unreachable() -> None:
 async def test_a_node_that_hangs_does_not_hold_up_the_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("gateway.objects.topology.POLL_TIMEOUT_SECONDS", 0.2)
+    monkeypatch.setattr("gateway.objects.drives.health.POLL_TIMEOUT_SECONDS", 0.2)
     rig = await Rig().open()
 
     async def hangs() -> tuple[()]:
@@ -157,23 +157,23 @@ async def test_a_node_that_hangs_does_not_hold_up_the_others(
         return ()
 
     rig.ports["n0"].reports = hangs  # type: ignore[method-assign]
-    rig.topology.record_unreachable("n2")
-    assert rig.topology.writable == {0, 1}
-    await rig.topology.poll()
-    assert rig.topology.writable == {1, 2}
+    rig.topology.health.record_unreachable("n2")
+    assert rig.topology.health.writable == {0, 1}
+    await rig.topology.health.poll()
+    assert rig.topology.health.writable == {1, 2}
     await rig.close()
 
 
 async def test_a_reconnected_node_is_used_before_the_next_poll(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("gateway.objects.topology.pause_until_tick", lambda *_: 3600)
+    monkeypatch.setattr("gateway.objects.drives.health.pause_until_tick", lambda *_: 3600)
     rig = await Rig().open()
-    rig.topology.record_unreachable("n2")
-    rig.topology.record_connected("n2")
+    rig.topology.health.record_unreachable("n2")
+    rig.topology.health.record_connected("n2")
     for _ in range(100):
         await asyncio.sleep(0)
-    assert rig.topology.writable == {0, 1, 2}
+    assert rig.topology.health.writable == {0, 1, 2}
     await rig.close()
 
 

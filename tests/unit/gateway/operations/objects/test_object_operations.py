@@ -461,7 +461,7 @@ async def test_put_survives_drives_failing_during_the_commit(service: Service) -
     for size in (10, 40_000, 20 * STRIPE):
         for drive in service.node.drives.values():
             drive.fails = None
-        await service.topology.poll()
+        await service.topology.health.poll()
         broken = list(service.node.drives.values())[:2]
         if size > 10:
             original = service.store.commit
@@ -489,7 +489,7 @@ async def test_put_survives_drives_failing_during_the_commit(service: Service) -
 async def test_put_survives_a_new_map_or_removed_mark_before_the_commit(service: Service) -> None:
     broken = next(iter(service.node.drives.values()))
     broken.fails = ShardOutcome.DRIVE_FAILED
-    await service.topology.poll()
+    await service.topology.health.poll()
     original = service.store.commit
     disturbed = 0
 

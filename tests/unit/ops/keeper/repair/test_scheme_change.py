@@ -367,7 +367,7 @@ async def test_reduced_width_object_is_restored_to_the_width_of_its_class(servic
     await with_rules(service)
     for drive in list(service.node.drives.values())[:2]:
         drive.fails = ShardOutcome.DRIVE_FAILED
-    await service.topology.poll()
+    await service.topology.health.poll()
     await service.call("PutObject", "PUT", "key", BODY, x_amz_storage_class="COLD")
     narrow = await service.record()
     assert narrow is not None
@@ -375,7 +375,7 @@ async def test_reduced_width_object_is_restored_to_the_width_of_its_class(servic
     assert (narrow.data.k, narrow.scheme) == (3, (5, 1))
     for drive in service.node.drives.values():
         drive.fails = None
-    await service.topology.poll()
+    await service.topology.health.poll()
     waiting = WidthRestoration(
         service.rig.memory, scheme_change_of(service, live_drives=4), service.rig.clock
     )
@@ -400,7 +400,7 @@ async def prepare_degraded_transition(service: Service) -> None:
     await change_map(service, lambda now: with_storage_class_scheme(now, "COLD", two_copies))
     for drive in list(service.node.drives.values())[:2]:
         drive.fails = ShardOutcome.DRIVE_FAILED
-    await service.topology.poll()
+    await service.topology.health.poll()
 
 
 async def test_many_parts_move_while_a_drive_is_offline(service: Service) -> None:

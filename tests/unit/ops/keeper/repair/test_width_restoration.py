@@ -167,11 +167,11 @@ async def put_with_reduced_width(service: Service, key: str, body: bytes = BODY)
 async def two_drives_offline(service: Service) -> AsyncIterator[None]:
     for drive in list(service.node.drives.values())[:2]:
         drive.fails = ShardOutcome.DRIVE_FAILED
-    await service.topology.poll()
+    await service.topology.health.poll()
     yield
     for drive in service.node.drives.values():
         drive.fails = None
-    await service.topology.poll()
+    await service.topology.health.poll()
 
 
 def restoration_job(service: Service, live: Callable[[], int] = lambda: 6) -> WidthRestoration:
