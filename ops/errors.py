@@ -10,6 +10,10 @@ class OperationFailed(OperatorError):
     """An operation cannot proceed. The operator sees the message without a traceback."""
 
 
+class RequestRejected(OperationFailed):
+    """The store has answered that a request is wrong or not allowed, as opposed to not answering."""
+
+
 @contextmanager
 def convert_errors(*kinds: type[Exception], to: type[Exception], about: str = "") -> Iterator[None]:
     """Convert these kinds of error, keeping the message. `about` precedes it, with a colon."""

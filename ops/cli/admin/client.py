@@ -39,9 +39,10 @@ _BACKUP_UNSUPPORTED_MESSAGE = (
 class AdminRequestError(Exception):
     """The admin port rejected a request or could not be reached."""
 
-    def __init__(self, message: str, code: str = "") -> None:
+    def __init__(self, message: str, code: str = "", *, is_transient: bool = False) -> None:
         super().__init__(message)
         self.code = code
+        self.is_transient = is_transient
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,13 +177,15 @@ def call(
             admin, timeout_seconds, method, path, body, headers
         )
     except ConnectionRefusedError as error:
-        raise AdminRequestError(_connection_refused_text(admin)) from error
+        raise AdminRequestError(_connection_refused_text(admin), is_transient=True) from error
     except (OSError, http.client.HTTPException) as error:
-        raise AdminRequestError(f"{url} cannot be reached: {error}") from error
+        raise AdminRequestError(f"{url} cannot be reached: {error}", is_transient=True) from error
     if status == 404 and path == _BACKUP_PATH and b'"detail"' in content:
         raise AdminRequestError(f"{url} {_BACKUP_UNSUPPORTED_MESSAGE}")
     if status >= 300:
-        raise _response_error(status, content)
+        failure = _response_error(status, content)
+        failure.is_transient = status >= 500
+        raise failure
     try:
         return json.loads(content) if content else None
     except ValueError:  # a page of a proxy or of another program

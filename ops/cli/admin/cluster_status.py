@@ -19,7 +19,7 @@ from ops.cli.admin.cluster_gateway import selected_cluster
 from ops.cli.admin.direct import run
 from ops.config.environment import ROOT_ACCESS_KEY, ROOT_ACCESS_KEY_FILE
 from ops.config.process_settings import ClusterSettings, ProcessSettings
-from ops.errors import OperationFailed, convert_errors
+from ops.errors import OperationFailed, RequestRejected
 from ops.health.assess import assess_health
 from ops.health.inputs import HealthInputs, ObservedDatabase
 from ops.runtime.process_metrics import ProcessMonitor
@@ -65,8 +65,10 @@ def run_with_backend(settings: ClusterSettings, work: Callable[[AdminBackend], A
         async with _open_backend(settings) as (backend, _):
             return await work(backend)
 
-    with convert_errors(AdminError, to=OperationFailed):
+    try:
         return run(connected())
+    except AdminError as error:
+        raise (OperationFailed if error.status >= 500 else RequestRejected)(str(error)) from None
 
 
 @contextlib.asynccontextmanager

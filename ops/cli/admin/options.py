@@ -13,7 +13,7 @@ import typer
 from ops.cli.admin.client import TIMEOUT_SECONDS, URL_DEFAULT, AdminRequestError, call
 from ops.cli.option_groups import with_option_groups
 from ops.config.errors import ConfigError
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, RequestRejected
 
 Url = Annotated[
     str, typer.Option(help="URL of the admin port. A store on this machine is found without it.")
@@ -56,7 +56,8 @@ class AdminOptions:
                 self.url, self.directory, method, path, document, timeout_seconds=timeout_seconds
             )
         except AdminRequestError as error:
-            kind = ConfigError if error.code == "all_requires_cluster" else OperationFailed
+            failure = OperationFailed if error.is_transient else RequestRejected
+            kind = ConfigError if error.code == "all_requires_cluster" else failure
             raise kind(self.explain_error(error, body)) from None
 
     def explain_error(self, error: AdminRequestError, body: Any) -> str:

@@ -13,7 +13,7 @@ from ops.cli.admin.cluster_status import local_cluster, run_with_backend
 from ops.cli.admin.options import AdminOptions, command
 from ops.cli.admin.output import print_message, print_outcome
 from ops.config.option_types import duration_option
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, RequestRejected
 from ops.health.stored_format import FormatStatus
 from placement.runtime.clock import SystemClock
 
@@ -40,13 +40,22 @@ def ok_to_stop(
     cluster = local_cluster(options.url, options.directory)
     query = urlencode([("machine", name) for name in machines], quote_via=quote)
     should_retry = _retry_for(wait)
-    while True:
+
+    def ask() -> StopAnswer:
         if cluster is None:
-            answer = options.get(StopAnswer, f"/api/v1/ok-to-stop?{query}")
+            return options.get(StopAnswer, f"/api/v1/ok-to-stop?{query}")
+        return run_with_backend(cluster, lambda backend: backend.check_ok_to_stop(machines))
+
+    while True:
+        try:
+            answer = ask()
+        except OperationFailed as error:
+            # The machine that was stopped before may be the one that answers.
+            if isinstance(error, RequestRejected) or not should_retry(str(error)):
+                raise
         else:
-            answer = run_with_backend(cluster, lambda backend: backend.check_ok_to_stop(machines))
-        if not (answer.may_change and should_retry(answer.reason)):
-            break
+            if not (answer.may_change and should_retry(answer.reason)):
+                break
     names = ", ".join(machines)
     if answer.ok:
         message = f"yes: {names} may stop"
