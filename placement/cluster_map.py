@@ -42,7 +42,7 @@ releases would return wrong bytes for such objects, or delete their shards.
 """
 NEWEST_FORMAT = 7
 """The stored format of new stores, and of others once the operator has finished the upgrade. It never
-rises by itself. Whatever release 0.3.0 could not read, or would ignore unsafely, must require it.
+rises automatically. Whatever release 0.3.0 could not read, or would ignore unsafely, must require it.
 """
 
 

@@ -1,4 +1,4 @@
-"""What all participants demand of each limit, and the shares that follow from it. No I/O.
+"""Adds up the participants' demand for each limit, and computes their shares. No I/O.
 
 A participant is a relay, which speaks for all workers of its gateway, or a worker without a relay.
 """

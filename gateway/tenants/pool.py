@@ -42,7 +42,7 @@ _REST_FACTOR: Final = 4.0
 
 
 class Grant(msgspec.Struct, frozen=True, array_like=True):
-    """What a relay tells a worker: its shares, and the floods and light tenants of all workers."""
+    """A relay's message to a worker: its shares, and the floods and light tenants of all workers."""
 
     requests: Shares = Shares()
     bytes: Shares = Shares()

@@ -1,4 +1,4 @@
-"""What all dashboards share: their identity, time range, variables and rows."""
+"""The common parts of all dashboards: identity, time range, variables and rows."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final

@@ -31,7 +31,7 @@ CAPACITY_BYTES: Final = STORE.min("ostraka_usable_capacity_bytes", "capacity")
 FAILED_REQUESTS: Final = STORE.where('code=~"InternalError|ServiceUnavailable|SlowDown|5.."')
 
 _RATE_WINDOW: Final = "5m"
-"""That of the alerts. Grafana's own interval is too short if it does not know the scrape interval."""
+"""The alerts' window. Grafana's own is too short if it does not know the scrape interval."""
 _NOT_RESPONDING: Final = "not_responding"
 """The name under which a store that reports nothing appears among the problems."""
 _NO_FORECAST: Final = FORECAST_SECONDS_MAX + 1
@@ -122,7 +122,7 @@ def _tolerance() -> stat.Panel:
     drives = STORE.where('domain="drives"').min("ostraka_tolerance", by="job, domain")
     parity = STORE.where('kind="parity"').max("ostraka_scheme_shards")
     not_ok = STORE.where(f'state!="{State.OK}"').series("ostraka_health_state")
-    # Some layouts tolerate no failure at their best, so a low number alone is no fault.
+    # Some layouts tolerate no failure at their best, so a low number alone is not a fault.
     reduced = (
         f"(({tolerance} < 1 or {drives} < on (job) group_left () {parity})"
         f" and on (job) {jobs_with(f'{not_ok} == 1')})"

@@ -17,7 +17,7 @@ _OWN_PROBLEMS: Final = {
 def job_problems(stalled: Mapping[str, JobStatus], others: Sequence[Problem]) -> Iterator[Problem]:
     """Yield a problem for each stalled job, unless one of the `others` explains the stall.
 
-    While writes fail, most jobs fail for the same reason. Garbage collection must go on even then,
+    While writes fail, most jobs fail for the same reason. Garbage collection must continue even then,
     because it frees space.
     """
     codes = {one.code for one in others}

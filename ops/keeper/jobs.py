@@ -73,7 +73,7 @@ REBUILD_QUIET_SECONDS = 60.0
 """After this long without a rebuilt shard, other jobs no longer give way to the rebuild."""
 SNAPSHOT_BEHIND_SECONDS = 120.0
 """The age from which the copy of the metadata on the drives counts as overdue."""
-WHOLE_BLOB_PATIENCE = 6.0
+WHOLE_BLOB_STALL_FACTOR = 6.0
 """Rebuilds count only finished shards as progress, and a large one takes long at a low speed."""
 
 
@@ -253,7 +253,7 @@ class BackgroundJobs:
                 status=self._repair_status,
                 progress=lambda: (scan.progress.walked, self.repair.totals()),
                 is_behind=lambda: scan.progress.due,
-                patience=WHOLE_BLOB_PATIENCE,
+                stall_factor=WHOLE_BLOB_STALL_FACTOR,
             ),
             Job(
                 "ranges",
@@ -267,7 +267,7 @@ class BackgroundJobs:
                 close=ranges.close,
                 progress=lambda: (ranges.partitions_left, ranges.estimate_bytes_left()),
                 is_behind=lambda: ranges.partitions_left > 0,
-                patience=WHOLE_BLOB_PATIENCE,
+                stall_factor=WHOLE_BLOB_STALL_FACTOR,
             ),
             Job(
                 "quarantine",
@@ -277,7 +277,7 @@ class BackgroundJobs:
                 election=REPAIR,
                 on_every_keeper=True,
                 progress=lambda: self.repair.quarantine.waiting,
-                patience=WHOLE_BLOB_PATIENCE,
+                stall_factor=WHOLE_BLOB_STALL_FACTOR,
             ),
             Job("census", self._count_blobs, 5.0, lets_drives_idle=True, election=REPAIR),
             Job(

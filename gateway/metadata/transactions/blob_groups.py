@@ -243,7 +243,7 @@ async def _first_keys_under(metastore: Metastore, prefixes: list[bytes]) -> list
 
 
 class _GroupState(NamedTuple):
-    """What was read about a group. `owners` may include the records of other groups' owners."""
+    """The records of a group. `owners` may include the records of other groups' owners."""
 
     group: bytes
     owner_key: bytes

@@ -1,4 +1,4 @@
-"""Health rules about stopping a machine: what makes it unsafe now, and what makes it unsafe for good."""
+"""Health rules about stopping a machine: the temporary and the permanent reasons against it."""
 
 import dataclasses
 from collections import Counter

@@ -70,7 +70,7 @@ class LifecyclePosition(Record, frozen=True, kw_only=True):
 
 
 class LifecycleContext(msgspec.Struct):
-    """What the passes for expirations and transitions share. `day_ms` is the length of a day."""
+    """The context of both kinds of passes. `day_ms` is the length of a day."""
 
     metadata: Metadata
     clock: Clock

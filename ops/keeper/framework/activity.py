@@ -32,7 +32,7 @@ class _Failures(msgspec.Struct):
 
 
 class JobActivity:
-    """What one job has done on this keeper. The runner reports each step to it."""
+    """The activity of one job on this keeper. The runner reports each step to it."""
 
     def __init__(self, job: Job, clock: Clock) -> None:
         self._job = job
@@ -119,7 +119,7 @@ class JobActivity:
         # A retry that has been advancing for a long time may yet succeed.
         if failures and failures.is_lasting and since - failures.last < STALL_SECONDS:
             return Stall.FAILING, failures.first
-        if self._clock.monotonic() - since < STALL_SECONDS * self._job.patience:
+        if self._clock.monotonic() - since < STALL_SECONDS * self._job.stall_factor:
             return None
         if failures and failures.last >= since:
             return Stall.FAILING, since

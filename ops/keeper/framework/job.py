@@ -94,7 +94,7 @@ class Job(msgspec.Struct):
     """Returns whether work is waiting that should advance. A step is then no progress in itself."""
     has_workers: bool = False
     """Whether `work` returns True just because tasks are running, which is no progress either."""
-    patience: float = 1.0
+    stall_factor: float = 1.0
     """How many times `STALL_SECONDS` the job may go without progress."""
 
     def __post_init__(self) -> None:

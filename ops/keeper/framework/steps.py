@@ -16,7 +16,7 @@ TURN_SECONDS = 300.0
 SAVE_INTERVAL_SECONDS = 20.0
 """How often the position of a job is saved while more work is due."""
 RECHECK_AFTER_SECONDS = 1.0
-"""If verifying the metadata took this long, deletion may have been put on hold meanwhile."""
+"""If verifying the metadata took this long, deletion may have been put on hold since."""
 
 log = logging.getLogger("ostraka.keeper")
 

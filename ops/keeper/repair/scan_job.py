@@ -351,7 +351,7 @@ class ShardScan:
             return await catch_up.work(view, self._summary(), may_repair=may_repair)
         except CheckpointLost as error:
             if catch_up is self._catch_up:
-                self._stop_catching_up(str(error), doubts_all_drives=True)
+                self._stop_catching_up(str(error), uncovers_all_drives=True)
             return True
         finally:
             self.progress.walked += catch_up.backlog.examined - examined
@@ -365,13 +365,13 @@ class ShardScan:
                 elif catch_up.checkpoints != checkpoints:
                     scan.proven_position = scan.findings.position
 
-    def _stop_catching_up(self, reason: str, *, doubts_all_drives: bool = False) -> None:
+    def _stop_catching_up(self, reason: str, *, uncovers_all_drives: bool = False) -> None:
         """Go back to scans. The drives need one now, if the catch-up had not finished with them."""
         catch_up, self._catch_up = self._catch_up, None
         if catch_up is None:
             return
         doubtful = catch_up.absent
-        if doubts_all_drives or catch_up.doubts_present_drives:
+        if uncovers_all_drives or catch_up.has_unverified_present_drives:
             log.info("all blobs will be scanned, because %s", reason)
             doubtful, self.progress.due = frozenset(catch_up.checkpoint.drives), True
         self.progress.covered -= doubtful
@@ -385,8 +385,8 @@ class ShardScan:
             return False
         now = self._clock.monotonic()
         scan.paused_at = now if scan.paused_at is None else scan.paused_at
-        patience = min(findings.examined / BLOBS_PER_SECOND, ABSENCE_WAIT_SECONDS_MAX)
-        if now - scan.paused_at >= patience:
+        timeout = min(findings.examined / BLOBS_PER_SECOND, ABSENCE_WAIT_SECONDS_MAX)
+        if now - scan.paused_at >= timeout:
             self._stop_catching_up("a drive is offline")
             return False
         await self._clock.sleep(NODE_RETRY_SECONDS)

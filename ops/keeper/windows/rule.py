@@ -61,7 +61,7 @@ def adjust_window(window: Window, sample: Sample, limits: WindowLimits) -> Windo
     if sample.is_overloaded or sample.failed > max(_FAILED_FRACTION_MAX * len(latencies), 1):
         return Window(max(size // 2, 1), window.unloaded_seconds, has_shrunk=True)
     latency = statistics.median(latencies)
-    # A small window measures the latency anew, because the receiver may have become slower for good.
+    # A small window measures the latency again, because the receiver may be permanently slower.
     is_small = size <= limits.initial_size or not window.unloaded_seconds
     unloaded = latency if is_small else min(window.unloaded_seconds, latency)
     if latency > _QUEUEING_FACTOR * unloaded + _JITTER_SECONDS:

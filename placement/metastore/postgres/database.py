@@ -103,7 +103,7 @@ class LogPage(NamedTuple):
 
 
 class ReadableDatabase(Protocol):
-    """What readers need of a database's primary server. `read` may raise `MetastoreUnavailable`."""
+    """A database's primary server, as readers use it. `read` may raise `MetastoreUnavailable`."""
 
     async def read(self, query: Query) -> Snapshot: ...
 

@@ -226,7 +226,7 @@ class RowVerifier:
                 if self._running is None:
                     one = self._ranges.find(key)
                     if is_due is not None and not is_due(one):
-                        return  # another caller has verified it meanwhile
+                        return  # another caller has verified it by now
                     is_waiting = is_due is not None and one.is_provisional
                     self._begin_scan(self._ranges.confirming(one) if is_waiting else one)
                 has_read = self._continue_scan()

@@ -61,7 +61,7 @@ class CheckpointLost(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CatchUpContext:
-    """What the catch-up uses. `history_seconds` is how long the metadata store keeps changes."""
+    """The catch-up's dependencies. The metadata store keeps its changes for `history_seconds`."""
 
     metastore: Metastore
     objects: ObjectStore
@@ -155,7 +155,7 @@ class CatchUp:
         return not (self._suspects or self._unchecked or self.absent)
 
     @property
-    def doubts_present_drives(self) -> bool:
+    def has_unverified_present_drives(self) -> bool:
         """Whether a drive that is not absent may lack shards."""
         return bool(self._unchecked or self._suspects - self.absent)
 

@@ -120,7 +120,7 @@ def test_job_without_progress_is_stalled(stalled: Job, reason: str) -> None:
         job(in_turn(fail, succeed), every_seconds=300.0),
         job(in_turn(fail, succeed), progress=count().__next__),
         job(succeed, is_behind=lambda: True, progress=count().__next__),
-        job(hang, patience=6.0),
+        job(hang, stall_factor=6.0),
     ],
 )
 def test_job_that_advances_or_rests_is_not_stalled(healthy: Job) -> None:
