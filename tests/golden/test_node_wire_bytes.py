@@ -59,7 +59,8 @@ MESSAGES = [
     ),
     (NodeVerb.DAMAGED, 10, "01 0a"),
     (NodeVerb.REPORTS, None, "01 c0"),
-    (NodeVerb.REPORTS, wire.REPORT_FIELDS_ADDED, "01 03"),
+    (NodeVerb.REPORTS, 3, "01 03"),
+    (NodeVerb.REPORTS, wire.REPORT_FIELDS_ADDED, "01 04"),
     (
         NodeVerb.PUT_AND_COMMIT,
         [PutAndCommitMessage([PUT], (key_absent_condition(b"k"),), (Put(b"k", b"v"),), (), 13)],

@@ -14,6 +14,7 @@ from storage_node.drive.committer import PendingRecord
 from storage_node.formats.identity import DriveRejected
 from storage_node.formats.layout import shard_file_directory, shard_file_path
 from storage_node.formats.segment_record import RecordKind, shard_key
+from storage_node.index.write_history import decode_write_history
 from storage_node.interface import (
     DriveCondition,
     GetShardRequest,
@@ -70,6 +71,7 @@ REQUIRED_FLUSHES = {
 """Flushes that durability depends on."""
 OPTIONAL_FLUSHES = {
     "_prewrite fdatasync drive/segments/*.seg",  # later flushes need not update the file size
+    "_start_next_segment fdatasync drive/segments/*.seg",  # a power cut costs no shard scan
     "mark_clean fsync drive",  # without it the next start recounts the index
     "after_write_back fdatasync drive/index.sqlite-wal",  # the next start reads less
     "remove_segment fsync drive/segments",  # without it the next start may rebuild the index
@@ -81,6 +83,8 @@ SEPARATELY_TESTED_FLUSHES = {
     "remove_files fsync drive/files/xx",  # see the tests for power cuts after a stop below
     "remove_files fsync drive/quarantine",
     "open_index fsync drive",  # see test_index_after_power_cuts
+    "begin_opening fdatasync drive/index.sqlite",  # see the test for a drive's history below
+    "begin_opening fdatasync drive/index.sqlite-wal",
 }
 """Required flushes that dedicated tests cover, because the random runs do not."""
 
@@ -596,6 +600,25 @@ def test_deleted_file_does_not_reappear_after_a_stop_and_power_cut(
 
     for seed in range(8):
         asyncio.run(run_seed(seed))
+
+
+@pytest.mark.parametrize("seed", range(8))
+async def test_a_drives_history_survives_a_power_cut(tmp_path: Path, seed: int) -> None:
+    """A lost opening would credit its records to the opening before it."""
+    world = DriveSimulation(tmp_path, seed)
+    await world.open()
+    await world.put()
+    await world.write_back()
+    await world.node.close()
+    await world.open()
+    await world.put()
+    before = decode_write_history(world.node.reports()[0].history)
+    await world.kill()
+    world.files.crash()
+    world.boot += 1
+    await world.open()
+    assert before.items() < decode_write_history(world.node.reports()[0].history).items()
+    await world.node.close()
 
 
 def test_file_in_a_half_created_directory_survives_a_power_cut(

@@ -105,7 +105,7 @@ def test_reads_and_watches_have_their_golden_bytes() -> None:
     assert encode_watch_batch(batch).hex() == (
         "93010691" "98c2c4016bc4017601020304" "96c4016bc4017601020304"
     )  # fmt: skip
-    assert [verb.value for verb in MetastoreVerb] == list(range(64, 72))
+    assert [verb.value for verb in MetastoreVerb] == list(range(64, 73))
 
 
 @given(_txns(st.recursive(leaves, _txns, max_leaves=12)))
