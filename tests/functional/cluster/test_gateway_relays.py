@@ -46,7 +46,7 @@ def find_relays(cluster):
 
 
 def test_gateway_serves_and_follows_limits_with_and_without_its_relay(cluster):
-    numbers = itertools.count()
+    numbers, url = itertools.count(), ("--url", cluster.admin_urls[0])
 
     def is_limited():
         with closing(client_of(cluster)) as s3:
@@ -64,9 +64,9 @@ def test_gateway_serves_and_follows_limits_with_and_without_its_relay(cluster):
             with closing(client_of(cluster)) as writer, closing(client_of(cluster)) as reader:
                 writer.put_object(Bucket=BUCKET, Key="key", Body=body)
                 assert reader.get_object(Bucket=BUCKET, Key="key")["Body"].read() == body
-        cluster.admin("limit", "set", "bucket", BUCKET, "--requests", "1")
+        cluster.admin("limit", "set", "bucket", BUCKET, "--requests", "1", *url)
         eventually(is_limited, 60, "the limit did not reach the workers")
-        cluster.admin("limit", "clear", "bucket", BUCKET)
+        cluster.admin("limit", "clear", "bucket", BUCKET, *url)
         eventually(lambda: not any(is_limited() for _ in range(4 * WORKERS)), 60)
 
     check()
