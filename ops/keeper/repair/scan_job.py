@@ -266,6 +266,8 @@ class ShardScan:
         if (
             view.placement.map.epoch > progress.epoch
             or self._moved_some
+            # An offline drive is no longer waited for, so its shards must be rebuilt.
+            or progress.unseen - view.awaited - view.live
             or self.redundancy.damaged > self.damaged_records.count
             or (self._needs_retry and self._clock.monotonic() >= self._retry_at)
         ):
@@ -273,8 +275,6 @@ class ShardScan:
         return self._catch_up is None and bool(
             view.live - progress.covered
             or self._has_node_restarted(view)
-            # An offline drive is no longer waited for, so its shards must be rebuilt.
-            or progress.unseen - view.awaited - view.live
             # A drive was lost. Without writes, no damage mark would report that.
             or (self._writable_at_last_scan & view.lost) - view.awaited
             or await damage_marks.has_marks(

@@ -102,3 +102,13 @@ def the_count_repairs_nothing(world):
 @mutation("a long scan survives a restart", "fair")
 def scans_do_not_wait_for_absent_drives(world):
     scan_job.ABSENCE_WAIT_SECONDS_MAX = 0.0
+
+
+@mutation("a scan that waited for a drive is repeated when the drive is given up", "fair")
+def unseen_drives_start_no_scan(world):
+    is_scan_needed = scan_job.ShardScan._is_scan_needed
+
+    async def without_unseen_drives(self, view):
+        return await is_scan_needed(self, replace(view, awaited=self.progress.unseen))
+
+    scan_job.ShardScan._is_scan_needed = without_unseen_drives

@@ -176,6 +176,7 @@ PROMISES = (
         "a checkpoint is void without the metadata's changes since",
         ("compacted_changes_count_as_none", "checkpoints_outlive_a_restore"),
     ),
+    Promise("a checkpoint does not replace a scan that is due", ("unseen_drives_start_no_scan",)),
     Promise("a paced scan finds what no checkpoint shows", ("the_count_repairs_nothing",)),
     Promise(
         "the backlog of garbage is bounded; past the bound overwrites slow down",

@@ -11,6 +11,7 @@ from gateway.metadata import keys
 from ops.admin.observations import have_writes_skipped_drives
 from ops.keeper.job_status import read_job_statuses
 from ops.keeper.repair import scan_job, shard_scan, tolerance_counts
+from ops.keeper.repair.absent_drives import OfflineDriveMonitor
 from ops.keeper.repair.catch_up import backlog, follower
 from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.keeper.repair.ranges import passes
@@ -321,3 +322,23 @@ async def machine_restarts_during_a_long_scan(context: ScenarioContext) -> None:
         await _wait_until_ok(context)
     if (walked := context.repair_of(0).scan.progress.walked) >= objects:
         raise InvariantViolation(f"the new leader scanned {walked} blobs")
+
+
+@scenario("unseen_drives_start_no_scan", nodes=4, sweeps=False)
+async def drive_is_marked_out_while_a_scan_still_waits_for_it(context: ScenarioContext) -> None:
+    """The keeper learns of the new map before it stops waiting. Only a second scan closes the epoch."""
+    await _fill(context, 2)
+    world, drives = context.world, frozenset(context.faults.of_host(HOST))
+    topology, scan = world.observer.topology, context.repair_of(await context.leader()).scan
+    with mock.patch.object(OfflineDriveMonitor, "waiting", return_value=drives):
+        world.nodes[HOST].kill(power=False)
+        world.ledger.may_go_out.update(drives)
+        await context.wait_until(
+            "a scan of the map without the drive has begun",
+            lambda: (
+                scan._catch_up is not None and not drives & scan._catch_up.checkpoint.drives.keys()
+            ),
+            2 * world.grace_seconds,
+        )
+    await context.wait_until("the epoch is closed", lambda: not topology.map.open_epochs)
+    await context.nemesis.restart(HOST, at_once=True)
