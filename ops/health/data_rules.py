@@ -9,7 +9,7 @@ from ops.health.drives import Drive
 from ops.health.inputs import HealthInputs, LocalMetadata
 from ops.health.problems import Code, problem
 from ops.health.result import Problem, Severity
-from ops.health.tolerance import drive_loss_margin_for_restart
+from ops.health.tolerance import drive_loss_margin_for_restart, has_unverified_drives
 from placement.cluster_map import ClusterMap
 
 RESTART_SECONDS_MAX: Final = 600.0
@@ -54,7 +54,7 @@ def redundancy_problems(
         yield problem(Code.WEAKER_OBJECTS, count=tolerance)
     elif tolerance > 0:
         yield problem(Code.REDUNDANCY_REDUCED, count=tolerance, promised=promised)
-    elif any(map(_may_return_soon, offline)):
+    elif any(map(_may_return_soon, offline)) or _have_drives_just_returned(inputs, drives):
         yield problem(Code.NO_REDUNDANCY_LEFT, severity=Severity.WARNING)
     else:
         yield problem(Code.NO_REDUNDANCY_LEFT)
@@ -106,3 +106,8 @@ def _may_return_soon(drive: Drive) -> bool:
     if not drive.is_lost:
         return True  # its index is being rebuilt
     return drive.is_on_offline_node and (drive.summary.offline_seconds or 0) < RESTART_SECONDS_MAX
+
+
+def _have_drives_just_returned(inputs: HealthInputs, drives: Sequence[Drive]) -> bool:
+    """Return whether the keeper's count may still leave out drives that have lost nothing."""
+    return has_unverified_drives(inputs.keeper, drives) and not inputs.keeper.is_scan_due

@@ -238,6 +238,14 @@ def test_a_restart_is_not_critical_but_a_lasting_loss_is():
     assert severity("uu uu xx", 1) == "critical"
 
 
+@pytest.mark.parametrize(("is_scan_due", "severity"), [(False, "warning"), (True, "critical")])
+def test_a_node_that_has_just_returned_is_critical_only_if_it_needs_a_scan(is_scan_due, severity):
+    keeper = KeeperFindings(
+        counted_tolerance=0, verified_slots=frozenset(range(4)), is_scan_due=is_scan_due
+    )
+    assert problem_of(cluster(THREE, keeper=keeper), "no_redundancy_left").severity == severity
+
+
 def test_unreachable_etcd_names_the_way_out_of_a_lost_majority():
     """A lone member that has restarted serves no client, so not even the members can be listed."""
     inputs = cluster(THREE, metadata=ObservedEtcdState(responds=False))
