@@ -25,7 +25,9 @@ def clients(conditions: list[DriveCondition]) -> Any:
         node=SimpleNamespace(reports=AsyncMock(return_value=reports)),
         topology=SimpleNamespace(
             map=SimpleNamespace(drives=drives, scheme=SimpleNamespace(m=2)),
-            writable=frozenset(slot for slot, one in enumerate(conditions) if one is UP),
+            health=SimpleNamespace(
+                writable=frozenset(slot for slot, one in enumerate(conditions) if one is UP)
+            ),
             offline=frozenset(slot for slot, one in enumerate(conditions) if one is FAILED),
         ),
     )
