@@ -188,7 +188,9 @@ class ShardScan:
         self._catch_up: CatchUp | None = None
         self._is_checkpoint_loaded = False
         self.progress = ScanProgress()
-        self.redundancy = ToleranceCounts(context, view, self._catch_up_after_clean_scan)
+        self.redundancy = ToleranceCounts(
+            context, view, self._catch_up_after_clean_scan, self._adopt_count
+        )
         """The count of blobs by how many drives they can lose. Every complete scan updates it."""
         self.damaged_records = DamagedRecordRepair(metastore, objects, nodes)
         self._scan: _RunningScan | None = None
@@ -336,6 +338,13 @@ class ShardScan:
 
     def _catch_up_after_clean_scan(self) -> CatchUp | None:
         return self._catch_up if self._summary() else None
+
+    def _adopt_count(self, blobs_by_tolerance: Mapping[int, int]) -> None:
+        """Update the last scan's figures, which no restart renews while its checkpoint holds."""
+        if self._catch_up_after_clean_scan():
+            counted = {left: blobs for left, blobs in blobs_by_tolerance.items() if blobs}
+            self.progress.known = sum(counted.values())
+            self.progress.tolerance = min(counted, default=None)
 
     async def _follow_writes(self, view: PlacementView, *, must_advance: bool = False) -> bool:
         """Run a step of the catch-up, if there is one, and return whether more is due at once."""

@@ -216,8 +216,13 @@ class ToleranceCounts:
         context: CatchUpContext,
         view: Callable[[], PlacementView],
         catch_up: Callable[[], CatchUp | None],
+        on_counted: Callable[[Mapping[int, int]], None],
     ) -> None:
-        """`catch_up` returns the catch-up, provided that the last shard scan left nothing undone."""
+        """`catch_up` returns the catch-up, provided that the last shard scan left nothing undone.
+
+        `on_counted` receives the number of blobs by tolerance, after each count of this job.
+        """
+        self._on_counted = on_counted
         self._metastore = context.metastore
         self._objects = context.objects
         self._nodes = context.nodes
@@ -312,6 +317,7 @@ class ToleranceCounts:
         self.damaged = max(len(count.damaged), 0 if is_complete else self.damaged)
         if is_complete:
             self._finish(count)
+            self._on_counted({left: blobs for left, (blobs, _) in count.counter.totals().items()})
             await self.save()
         await self._save_position(count, is_complete=is_complete)
 

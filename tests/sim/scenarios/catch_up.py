@@ -152,6 +152,11 @@ async def machines_restart_in_stores_of_two_sizes(context: ScenarioContext) -> N
             counted = repair.scan.redundancy.status(frozenset(world.observer.member.view.drives))
             if counted is None:
                 raise InvariantViolation("the new leader has no count of the blobs")
+    progress = context.repair_of(0).scan.progress
+    await context.wait_until(
+        "the scan's figures include the later blobs",
+        lambda: progress.known >= size and progress.tolerance == 1,
+    )
 
 
 @scenario("any_position_is_trusted", nodes=3, sweeps=False)
