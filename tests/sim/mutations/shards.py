@@ -35,6 +35,7 @@ from ops.keeper.repair.absent_drives import DriveStateTimer
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes
 from ops.keeper.repair.blob_repair import BlobRepair
 from ops.keeper.repair.epoch_closing import EpochClosingJob
+from ops.keeper.repair.ranges.small_blobs import SmallBlobBatch
 from ops.keeper.repair.ranges.terms import RangeLeadership
 from ops.keeper.repair.scan_job import ShardScan
 from ops.keeper.repair.term_fence import LeadershipFence
@@ -79,14 +80,21 @@ def skip_one_flush(world: World) -> None:
 @mutation("a moved shard is deleted only after its new copy is stored", "moves")
 def delete_before_a_move_is_verified(world: World) -> None:
     """Delete a shard from its old drive before storing it on the new drive."""
-    store = BlobRepair._store
+    store, store_batch = BlobRepair._store, SmallBlobBatch._store
 
     async def hasty(self: BlobRepair, index: int, drive: MapDrive) -> None:
         for holding in self._blob.shards.get(index, []):
             await self._nodes[holding.node].delete([(holding.drive, ShardId(self._id, index))])
         await store(self, index, drive)
 
-    BlobRepair._store = hasty
+    async def hasty_batch(self: Any, shards: Any) -> None:
+        for task, index, _, _ in shards:
+            for holding in task.blob.shards.get(index, []):
+                shard = ShardId(task.blob.ref.blob, index)
+                await self._nodes[holding.node].delete([(holding.drive, shard)])
+        await store_batch(self, shards)
+
+    BlobRepair._store, SmallBlobBatch._store = hasty, hasty_batch
 
 
 @mutation("bytes are checked end to end", "power")

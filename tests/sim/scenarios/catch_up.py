@@ -75,6 +75,10 @@ async def _fill(context: ScenarioContext, count: int, prefix: str = "old") -> No
     await context.client(0).send("PUT", f"/{BUCKET}")
     await _put(context, prefix, count)
     await _wait_until_ok(context)
+    (drive,) = context.world.nodes[HOST].node._drives.values()
+    await context.wait_until(
+        "the index survives power cuts", lambda: drive.index.has_ordered_writes
+    )
     scan = context.repair_of(await context.leader()).scan
     revision = (await context.operator.range(Range(keys.MAP_CURRENT))).revision
     with mock.patch.object(follower, "REVISIONS_PER_CHECKPOINT_MIN", 0):
@@ -88,7 +92,7 @@ def _without_routine_checkpoints() -> AbstractContextManager[object]:
     return mock.patch.object(follower, "INTERVAL_SECONDS", math.inf)
 
 
-def _without_count() -> AbstractContextManager[object]:
+def without_count() -> AbstractContextManager[object]:
     """Stop the paced count, with which a new leader soon finds any fault of a small store."""
     return mock.patch.object(tolerance_counts.ToleranceCounts, "work", mock.AsyncMock())
 
@@ -133,7 +137,7 @@ async def machines_restart_in_stores_of_two_sizes(context: ScenarioContext) -> N
         await _fill(context, size, f"size{size}-")
         for outage in ("stop", "crash", "power cut"):
             spy = mock.AsyncMock(side_effect=passes.list_blobs)
-            with mock.patch.object(passes, "list_blobs", spy) as listings, _without_count():
+            with mock.patch.object(passes, "list_blobs", spy) as listings, without_count():
                 if outage == "stop":
                     await world.nodes[HOST].shut_down()
                 if outage == "power cut":
@@ -178,7 +182,7 @@ async def restored_drive_passes_its_position_again(context: ScenarioContext) -> 
     await _restart_from(context, snapshot)
     await context.sleep(10.0)
     await _put(context, "later", 3 * NEW_OBJECTS)
-    with _without_count():
+    with without_count():
         await _replace_keeper(context)
         await _wait_until_ok(context)
 
@@ -220,7 +224,7 @@ async def leader_dies_after_deleting_marks(context: ScenarioContext) -> None:
         await context.heal()
         await context.wait_until("the marks are gone", lambda: not space.count(b"d/", b"d0"))
         context.world.keepers[0].process.kill()
-    with _without_count():
+    with without_count():
         await _replace_keeper(context)
         await _wait_until_ok(context)
 
@@ -284,7 +288,7 @@ async def metadata_is_restored_with_its_checkpoint(context: ScenarioContext) -> 
     await _lose_a_shard(context)
     await hold_deletion(context.operator)
     await context.confirm()
-    with _without_count():
+    with without_count():
         await _replace_keeper(context)
         await _wait_until_ok(context)
 

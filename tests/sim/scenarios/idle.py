@@ -74,7 +74,7 @@ async def work_arrives_while_jobs_sleep(context: ScenarioContext) -> None:
         ):
             await context.sleep(FALL_ASLEEP_SECONDS)
             await _require_wake_up(context, queue, key, 5.0)
-        await context.sleep(FALL_ASLEEP_SECONDS)
+        await context.sleep(1.5 * FALL_ASLEEP_SECONDS)  # nodes' watches are renewed every minute
         await context.corrupt(ref, 0)
         await client.get("k0")
         await context.wait_until(

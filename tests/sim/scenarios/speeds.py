@@ -4,6 +4,7 @@ from gateway.objects.topology import Topology
 from placement.ids import BlobId
 from storage_node.rpc.wire import NodeVerb
 from tests.sim.model import InvariantViolation
+from tests.sim.scenarios.catch_up import without_count
 from tests.sim.scenarios.context import ScenarioContext, scenario
 from tests.sim.scenarios.writes import MEDIUM
 
@@ -81,9 +82,10 @@ async def a_gateway_misses_the_recovery_of_a_node(context: ScenarioContext) -> N
     topology._watch.cancel()
     rates.clear()
     await context.sleep(RECOVERY_SECONDS)
-    await context.client(0).put()
-    await context.sleep(15.0)
-    await _require_displaced_blobs(context, 0)
+    with without_count():
+        await context.client(0).put()
+        await context.sleep(15.0)
+        await _require_displaced_blobs(context, 0)
 
 
 @scenario("blob_ids_ignore_slow_drives", nodes=6, keys=8, sweeps=False)

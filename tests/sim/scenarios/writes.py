@@ -1,7 +1,9 @@
 """Scenarios: writes that skip drives, and their damage marks."""
 
 import asyncio
+from unittest import mock
 
+from ops.keeper.repair.catch_up import rules
 from tests.sim import buckets
 from tests.sim.scenarios.context import ScenarioContext, scenario
 
@@ -80,10 +82,12 @@ async def shard_scan_runs_before_a_commit(context: ScenarioContext) -> None:
 )
 async def write_arrives_while_marks_are_removed(context: ScenarioContext) -> None:
     """The scan misses the write, so its mark must stay. No read would notice a missing parity
-    shard.
+    shard. The store has no checkpoints, as before an upgrade is finished.
     """
     client = context.client(0)
     client.sizes = MEDIUM
+    mock.patch.object(rules, "CHECKPOINT_FORMAT", 1000).start()  # until the run's process ends
+    await context.sleep(5.0)
     trap = context.set_trap("marks", "held", process_prefix="keeper")
     context.cut("gateway0", context.of_rank(3).node)
     await client.put(key="k0")
