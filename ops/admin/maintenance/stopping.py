@@ -88,7 +88,7 @@ def _judge(inputs: HealthInputs, machines: Sequence[str]) -> StopVerdict:
     if unknown := set(machines) - evidence.names:
         known = join_truncated_names(sorted(evidence.machines), _NAMES_SHOWN_MAX)
         message = (
-            f"{min(unknown)} is not known to have drives or to run a member of etcd."
+            f"{min(unknown)!r} is not known to have drives or to run a member of etcd."
             f" These machines are: {known}."
         )
         raise AdminError(404, "NoSuchMachine", message, "unknown_machine", name=min(unknown))

@@ -25,7 +25,7 @@ class Parameter(NamedTuple):
         """The parameter as it is typed, such as `--port PORT` or `DRIVE...`."""
         if self.name.startswith("-"):
             return f"{self.name} {self.metavar}".strip()
-        return f"{self.name}..." if self.is_repeatable else self.name
+        return f"{self.name.removesuffix('...')}..." if self.is_repeatable else self.name
 
 
 class Command(NamedTuple):

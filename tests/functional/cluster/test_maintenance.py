@@ -55,7 +55,7 @@ def test_after_a_long_absence_the_next_machine_waits_for_the_returned_drives(tmp
         s3, first = client_of(cluster), cluster.members["node1"]
         digests = put_all_sizes(s3, "before")
         assert status(cluster)["format"]["is_upgrade_finished"]
-        with pytest.raises(ClusterFailed, match=r"NoSuchMachine: hots1 .* host1, host2, host3"):
+        with pytest.raises(ClusterFailed, match=r"NoSuchMachine: 'hots1' .* host1, host2, host3"):
             cluster.admin("ok-to-stop", "hots1", *url_of(cluster))
         assert not ask(cluster, "host1", "host2", "--wait", "10m")["may_change"]
 

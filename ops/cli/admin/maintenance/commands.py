@@ -104,7 +104,7 @@ def _retry_for(seconds: float) -> Callable[[str], bool]:
 
     def should_retry(reason: str) -> bool:
         nonlocal last_reason
-        if (left := deadline - clock.monotonic()) <= 0:
+        if not (left := deadline - clock.monotonic()) > 0:
             return False
         if reason != last_reason:
             last_reason = reason
