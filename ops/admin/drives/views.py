@@ -1,6 +1,6 @@
 """Joins the cluster map with the nodes' reports, and finds the drives that an operator names."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -94,7 +94,7 @@ def _notice_from_report_text(text: str) -> Notice:
 
 async def cluster_drives(clients: Clients) -> list[DriveView]:
     """Return the drives of a cluster's map, followed by the other registered drives."""
-    reports = await _node_reports(clients)
+    reports = _of_registered_drives(clients, await collect_drive_reports(clients.live_nodes))
     assert clients.member is not None
     records = clients.member.view.drives
     entries = {entry.drive_id: entry for entry in clients.topology.map.drives}
@@ -109,15 +109,18 @@ async def cluster_drive_reports(clients: Clients) -> tuple[DriveReport, ...]:
 
     A drive that no node reports has the condition `missing`.
     """
-    reports = await _node_reports(clients)
+    received = await collect_drive_reports(clients.live_nodes)
+    reports = _of_registered_drives(clients, received)
     assert clients.member is not None
     records = clients.member.view.drives
     responding = {records[drive].node for drive in reports}
+    # A node registers its drives one by one, so it may report some that have no record yet.
+    known = records.keys() | {report.drive for _, report in received}
 
     def report_of(drive: MapDrive) -> DriveReport:
         if report := reports.get(drive.drive_id):
             return msgspec.structs.replace(report, path=f"{drive.node}:{report.path}")
-        is_gone = drive.node in responding and drive.drive_id not in records
+        is_gone = drive.node in responding and drive.drive_id not in known
         reason = NOT_ON_NODE_REASON if is_gone else NODE_OFFLINE_REASON
         # The path is unknown, so the id keeps the names of a node's drives distinct.
         name = f"{drive.node}:{drive.drive_id.hex()[:12]}"
@@ -126,9 +129,10 @@ async def cluster_drive_reports(clients: Clients) -> tuple[DriveReport, ...]:
     return tuple(map(report_of, clients.topology.map.drives))
 
 
-async def _node_reports(clients: Clients) -> dict[DriveId, DriveReport]:
+def _of_registered_drives(
+    clients: Clients, reports: Iterable[tuple[str, DriveReport]]
+) -> dict[DriveId, DriveReport]:
     assert clients.member is not None
-    reports = await collect_drive_reports(clients.live_nodes)
     records = clients.member.view.drives
     return {
         report.drive: report

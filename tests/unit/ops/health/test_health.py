@@ -276,6 +276,10 @@ def test_a_running_node_is_not_blamed_for_a_drive_that_it_no_longer_has():
     inputs = replace(inputs, reports=reports, node_runs=NodeProcessIds(dict.fromkeys(nodes, b"1")))
     assert "m3:9100 is running" in problem_of(inputs, "drive_not_found").message
     assert "drive out" in commands(inputs)[0]
+    nodes["m3:9100"] = cluster("uu uu uuu").reports[4:]  # it has yet to register its last drive
+    clients.live_nodes["m3:9100"].reports.return_value = nodes["m3:9100"]
+    health = assess_health(replace(inputs, reports=asyncio.run(cluster_drive_reports(clients))))
+    assert "drive_not_found" not in [one.code for one in health.problems]
 
 
 def test_an_offline_node_may_be_a_network_fault():
