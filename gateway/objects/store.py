@@ -226,9 +226,10 @@ class ObjectStore:
         `commit_blob` calls this after `WriteQuorumMissed` or `PlacementChanged`. Raises
         `NotEnoughDrives`.
         """
+        scheme = self._topology.plans.replace_if_retired(staged.requested_scheme)
         if isinstance(staged, StagedBytes):
             fresh = await self.stage_bytes(
-                staged.data, group=_blob_group_for_restaging(staged), scheme=staged.requested_scheme
+                staged.data, group=_blob_group_for_restaging(staged), scheme=scheme
             )
         else:
             try:
@@ -239,7 +240,7 @@ class ObjectStore:
                     staged.ref.size_bytes,
                     NoHashing(),
                     _blob_group_for_restaging(staged),
-                    staged.requested_scheme,
+                    scheme,
                 )
             except BlobDamaged as error:
                 raise NotEnoughDrives("too many drives failed during the write") from error
@@ -290,7 +291,7 @@ class ObjectStore:
         Raises `PlacementChanged` if the partition's drive order changed or too few shards are where
         readers will look, because a shard must never be acknowledged on a draining or drained
         drive. Also raises it if the time limit for the commit (the write window) has passed,
-        because the shards may have been swept, and if the blob's drive class has been retired.
+        because the shards may have been swept, and if its drive class or scheme is retired.
         """
         self._topology.damage_marks.forget(
             [
@@ -307,6 +308,8 @@ class ObjectStore:
             raise PlacementChanged("the cluster map has moved the blob to other drives")
         if is_on_retired_class(self._topology.map, staged.plan.scheme, staged.requested_scheme):
             raise PlacementChanged("the blob's drive class is no longer used")
+        if self._topology.plans.is_retired(staged.plan.scheme):
+            raise PlacementChanged("the blob's scheme is no longer used")
         staged.map_compare = self._topology.map_compare
         # Ignore shards on draining drives: the rebalance may already have scanned them.
         eligible = {

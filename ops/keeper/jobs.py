@@ -14,7 +14,7 @@ from ops.keeper.buckets import lifecycle_schedule
 from ops.keeper.buckets.accounting import QUOTA_PUBLISH_INTERVAL_SECONDS, BucketAccounting
 from ops.keeper.buckets.inventory_schedule import InventoryReports
 from ops.keeper.buckets.lifecycle import Lifecycle
-from ops.keeper.buckets.schemes import read_bucket_schemes
+from ops.keeper.buckets.schemes import read_bucket_schemes, read_upload_schemes
 from ops.keeper.buckets.size_samples import SizeSamples
 from ops.keeper.framework.job import Cost, Job
 from ops.keeper.framework.roster import REPAIR
@@ -588,6 +588,7 @@ class BackgroundJobs:
         if (usage := scan.redundancy.class_usage) is not None:
             # The map names the buckets' schemes only if they have a drive class.
             named = await read_bucket_schemes(clients.metastore)
+            named |= await read_upload_schemes(clients.metastore)
             schemes = usage.schemes | {Scheme(one.k, one.m) for one in named if not one.drive_class}
             await record_class_usage(
                 self._maps,

@@ -12,7 +12,7 @@ from itertools import islice
 
 import msgspec
 
-from placement.cluster_map import ClusterMap, MapDrive
+from placement.cluster_map import NEWEST_FORMAT, ClusterMap, MapDrive
 from placement.drive_classes import HDD, SSD
 from placement.failure_margins import is_as_fault_tolerant, is_as_safe_on_class
 from placement.hashing import SPREAD_DRIVES_MAX
@@ -79,6 +79,35 @@ def is_on_retired_class(cluster: ClusterMap, planned: Scheme, requested: Scheme 
         return False
     # The setting for small objects also applies to the schemes of buckets, which the map lacks.
     return not cluster.small_object_bytes or bool(requested and requested.drive_class)
+
+
+def is_listed(cluster: ClusterMap, scheme: Scheme) -> bool:
+    """Return whether the map allows for blobs of a scheme, on its drive class or on all drives."""
+    return any(one.covers(scheme) or one.covers(scheme.on("")) for one in cluster.stored_schemes)
+
+
+def choose_successor(cluster: ClusterMap, retired: Scheme) -> Scheme:
+    """Return a listed scheme for a blob whose own scheme is no longer used anywhere.
+
+    It has at least the retired scheme's parity, or else the most that any setting asks for.
+    """
+    if cluster.scheme.m >= retired.m:
+        return cluster.scheme
+    return max([cluster.scheme, *cluster.stored_schemes_on("")], key=lambda one: one.m)
+
+
+def choose_append_scheme(
+    cluster: ClusterMap, of_object: Scheme | None, of_bucket: Scheme | None
+) -> Scheme | None:
+    """Return the scheme for an append: the object's own, unless the map has stopped listing it.
+
+    That happens if the object has only small blobs so far, and no setting has its scheme any more.
+    """
+    if of_object is None or of_object.drive_class or of_object == of_bucket:
+        return of_object
+    if cluster.stored_format < NEWEST_FORMAT or is_listed(cluster, of_object):
+        return of_object
+    return choose_successor(cluster, of_object)
 
 
 def choose_drive_class(

@@ -8,12 +8,14 @@ from gateway.domain.storage.write_plan import (
     WritePlan,
     avoid_slow_drives,
     choose_drive_class,
+    choose_successor,
+    is_listed,
     plan_write,
     scheme_for_blob_size,
     without_retired_class,
 )
 from gateway.objects.drives.health import DriveHealth
-from placement.cluster_map import MapDrive
+from placement.cluster_map import NEWEST_FORMAT, MapDrive
 from placement.drive_classes import with_drive_class
 from placement.hashing import drive_accepts_writes, partition_of
 from placement.ids import BlobId, Slot
@@ -39,6 +41,8 @@ class WritePlans:
         self._writable_counts: Counter[str] = Counter()
         """The number of writable drives that get new shards, by drive class and in total under ""."""
         self._uses_drive_classes = False
+        self._once_listed: set[Scheme] = set()
+        """The schemes that any map has listed since the upgrade was finished."""
         self._plans: dict[tuple[bool, bool | None, Scheme | None], _PlanCache] = {}
         """Write plans by whether the blob is stored as copies, by whether it counts as small (None if
         that does not matter), and by the requested scheme."""
@@ -50,7 +54,23 @@ class WritePlans:
         classes = [drive.drive_class for drive in eligible if drive.slot in writable]
         self._writable_counts = Counter({**Counter(classes), "": len(classes)})
         self._uses_drive_classes = cluster.uses_drive_classes
+        if cluster.stored_format >= NEWEST_FORMAT:  # earlier keepers also drop schemes in use
+            self._once_listed |= cluster.stored_schemes
         self._plans.clear()
+
+    def is_retired(self, scheme: Scheme) -> bool:
+        """Return whether the map has stopped listing a scheme, because no setting or blob has it.
+
+        Status then answers for the store without that scheme, so no such blob may be committed.
+        """
+        was_listed = any(one.covers(scheme.on("")) for one in self._once_listed)
+        return was_listed and not is_listed(self._health.map, scheme)
+
+    def replace_if_retired(self, requested: Scheme | None) -> Scheme | None:
+        """Return the scheme to use for a blob that is written again. None is the default."""
+        if requested is None or requested.drive_class or not self.is_retired(requested):
+            return requested
+        return choose_successor(self._health.map, requested)
 
     def plan_write(
         self, blob: BlobId, size_bytes: int, scheme: Scheme | None = None, *, by_size: bool = True

@@ -2,7 +2,8 @@
 
 A scheme enters the list when a setting names it or a count finds it. Only a complete count that began
 under the current map removes it. No blob commits on a drive class after the map has stopped naming
-its scheme. A late upload without a class can, and the next count then adds its scheme again.
+its scheme. A running PUT whose scheme leaves the list is encoded again with another one, and an open
+multipart upload keeps its scheme in the list.
 """
 
 import logging

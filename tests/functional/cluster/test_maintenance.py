@@ -1,6 +1,9 @@
 """A machine stops only when that is safe, and a drain finishes, is rejected or is cancelled."""
 
+import http.client
 import json
+from contextlib import closing
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -12,6 +15,7 @@ from tests.support.cluster_clients import (
     client_of,
     fetch,
     is_responding,
+    locate_all,
     put_all_sizes,
     read_cluster_state,
 )
@@ -114,3 +118,33 @@ def test_a_drain_is_rejected_until_it_can_finish_and_can_be_cancelled(tmp_path):
         eventually(lambda: not read_cluster_state(cluster)[0].open_epochs, 90)
         cluster.members["node3"].stop()
         check_all(s3, digests)
+
+
+def test_no_late_write_uses_a_scheme_that_status_has_forgotten(tmp_path):
+    """A running PUT, an append and an open upload all began under schemes that were then unset."""
+    constants = {f"{tolerance_counts.__name__}.RECOUNT_INTERVAL_SECONDS": 1.0}
+    with small_cluster(tmp_path, bucket=BUCKET, constants=constants) as cluster:
+        s3, body = client_of(cluster), bytes(6 << 20)
+        cluster.admin("bucket", "scheme", BUCKET, "3+1", *url_of(cluster))
+        s3.create_multipart_upload(Bucket=BUCKET, Key="open")
+        cluster.admin("bucket", "scheme", BUCKET, "5+1", *url_of(cluster))
+        s3.put_object(Bucket=BUCKET, Key="log", Body=b"x")
+        url = urlsplit(s3.generate_presigned_url("put_object", {"Bucket": BUCKET, "Key": "slow"}))
+        with closing(http.client.HTTPConnection(url.netloc, timeout=60)) as slow:
+            slow.putrequest("PUT", f"{url.path}?{url.query}")
+            slow.putheader("Content-Length", str(len(body)))
+            slow.endheaders(body[:-1])
+            eventually(lambda: any(cluster.directory.glob("node*/drive*/tmp/*")), 30)
+            cluster.admin("bucket", "scheme", BUCKET, "4+2", *url_of(cluster))
+
+            def listed():
+                return set(map(str, read_cluster_state(cluster)[0].stored_schemes))
+
+            eventually(lambda: "5+1" not in listed(), 50)
+            slow.send(body[-1:])
+            assert slow.getresponse().status == 200
+        s3.put_object(Bucket=BUCKET, Key="log", Body=body, WriteOffsetBytes=1)
+        assert listed() == {"4+2", "3+1"}
+        located = locate_all(cluster, ["slow", "log"])
+        assert [blobs[-1].tolerance for blobs in located.values()] == [2, 2]
+        assert s3.get_object(Bucket=BUCKET, Key="slow")["Body"].read() == body

@@ -6,6 +6,7 @@ from functools import partial
 import msgspec
 
 from gateway.context import Context
+from gateway.domain.storage.write_plan import choose_append_scheme
 from gateway.domain.storage_classes import scheme_from_record
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import CommitPreconditionFailed, PreconditionFailed
@@ -89,7 +90,11 @@ class _Append:
         self._put = put
         self._entry = entry
         self._previous = previous
-        self._scheme = scheme_from_record(previous.record.scheme)
+        self._scheme = choose_append_scheme(
+            context.objects.topology.map,
+            scheme_from_record(previous.record.scheme),
+            scheme_from_record(entry.record.scheme),
+        )
         self._lock = resolve_version_lock(entry.record, put.lock, context.clock)
         self._plan = appends.AppendPlan()
         self._salt = b""
