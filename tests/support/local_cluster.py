@@ -74,22 +74,28 @@ def _ports_given() -> tuple[set[int], int]:
     return set(), os.open(path, os.O_CREAT | os.O_RDWR, 0o600)
 
 
+def reserve_port(port: int) -> bool:
+    """Reserve a loopback port until this process exits, or return False if it is in use."""
+    given, locks = _ports_given()
+    with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+        fcntl.lockf(locks, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+        given.add(port)
+        return True
+    return False
+
+
 def free_ports(count: int) -> list[int]:
     """Reserve unused loopback ports until this process exits.
 
     Other test processes of the same user never get these ports, even while nothing listens on them.
     """
-    given, locks = _ports_given()
+    given, _ = _ports_given()
     found: list[int] = []
     start = int(SystemRandomness().uniform() * len(_PORTS))
     for port in (*_PORTS[start:], *_PORTS[:start]):
         if len(found) == count:
             break
-        if port in given:
-            continue
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            fcntl.lockf(locks, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
-            given.add(port)
+        if port not in given and reserve_port(port):
             found.append(port)
     if len(found) < count:
         raise ClusterFailed("no port is free")
