@@ -2,6 +2,8 @@
 
 Each benchmark is a script beside this file. Called with `--json` it prints one JSON object, or a
 list of them, one a case, on its standard output. Here they become a table, and one JSON file.
+
+`python -m tests.bench large` takes hours and has options of its own, so it runs only by name.
 """
 
 import argparse
@@ -58,6 +60,10 @@ def table(rows: list[Row]) -> str:
 
 def main() -> int:
     """Every benchmark named, or all; 1 when one failed."""
+    if sys.argv[1:2] == ["large"]:
+        from tests.bench.large.main import main as run_large  # it imports this module
+
+        return run_large(sys.argv[2:])
     parser = argparse.ArgumentParser(prog="python -m tests.bench", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join(scripts()))
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the results there")

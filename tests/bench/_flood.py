@@ -4,7 +4,9 @@ import select
 import socket
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
+from itertools import islice
 from urllib.parse import urlsplit
 
 from tests.bench._load import Signer, Target
@@ -35,7 +37,9 @@ class RepeatingConnection:
         self._request = request
         self._missing_bytes = 0
 
-    def send(self) -> None:
+    def send(self, request: bytes = b"") -> None:
+        """Send `request`, or else the previous one again."""
+        self._request = request or self._request
         self.socket.sendall(self._request)
 
     def receive(self) -> bool:
@@ -76,4 +80,30 @@ def flood(requests: Sequence[tuple[str, bytes]], seconds: float) -> Counter[int]
                     connection.send()
     for connection in opened:
         connection.socket.close()
+    return statuses
+
+
+def send_each(endpoint: str, requests: Iterable[bytes], connections: int) -> Counter[int]:
+    """Send each request once, several at a time, and count the responses by status."""
+    remaining = iter(requests)
+    busy: dict[int, RepeatingConnection] = {}
+    statuses: Counter[int] = Counter()
+    with ExitStack() as stack:
+        poller = stack.enter_context(select.epoll())
+        for request in islice(remaining, connections):
+            connection = RepeatingConnection(endpoint, request)
+            busy[stack.enter_context(connection.socket).fileno()] = connection
+            poller.register(connection.socket, select.EPOLLIN)
+            connection.send()
+        while busy:
+            ready = poller.poll(120)
+            assert ready, "the store does not respond"
+            for descriptor, _ in ready:
+                if not (connection := busy[descriptor]).receive():
+                    continue
+                statuses[connection.status] += 1
+                if request := next(remaining, b""):
+                    connection.send(request)
+                else:
+                    poller.unregister(busy.pop(descriptor).socket)
     return statuses

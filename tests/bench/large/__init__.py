@@ -1,0 +1,1 @@
+"""Compares large stores with small ones: `make bench ARGS=large`."""
