@@ -267,8 +267,9 @@ async def changes_are_compacted_while_no_keeper_runs(context: ScenarioContext) -
     await context.nemesis.restart(HOST, at_once=True)
     store = world.etcd.store
     await store.compact((await store.range(Range(keys.MAP_CURRENT))).revision)
-    await _replace_keeper(context)
-    await _wait_until_ok(context)
+    with without_count():
+        await _replace_keeper(context)
+        await _wait_until_ok(context)
 
 
 async def _lose_a_shard(context: ScenarioContext) -> None:
