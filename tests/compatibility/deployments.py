@@ -23,7 +23,6 @@ MOMENTARY = (
     "*problems[]*",
     "*findings[]*",
     "*.last_error_seconds lost number",
-    "*.repair.tolerance lost number",  # null if the first scan ended before the first write
 )
 """These fields appear only while a job is running or something is wrong. The schema covers them."""
 BACKGROUND_SECONDS = 20

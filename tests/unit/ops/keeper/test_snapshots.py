@@ -23,7 +23,7 @@ from ops.config.environment import SNAPSHOT_SECONDS
 from ops.errors import OperationFailed
 from ops.keeper import metadata_snapshots as duty
 from ops.keeper.blob_usage import BlobUsage, look_up_blob_usage
-from ops.keeper.framework.job import Job
+from ops.keeper.framework.job import Job, StepResult
 from ops.keeper.framework.steps import JobSteps, StoreConditions
 from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import SnapshotWriter
@@ -624,11 +624,11 @@ async def test_garbage_and_sweep_wait_for_the_operator(monkeypatch: pytest.Monke
         ).run_step
         rebuilt = encode(MetadataRebuiltRecord(running=False, incarnation=2))
         await store.put({keys.METADATA_REBUILT: rebuilt})
-        await gated()
+        assert await gated() is StepResult.PAUSED
         assert not ran
         assert duties.guard.is_held is True
         await confirm_rebuild(store.metastore)
-        await gated()
+        assert await gated() is StepResult.MORE_DUE
         assert ran
         assert duties.guard.is_held is False
 
