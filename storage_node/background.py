@@ -9,6 +9,7 @@ from typing import TypeVar
 from placement.buffer import Buffer
 from placement.ids import DriveId
 from storage_node.drive.budget.turn_queue import NO_POSITION, DiskPosition
+from storage_node.drive.key_queries import preload_entries
 from storage_node.formats.segment_record import record_size_bytes, shard_key
 from storage_node.interface import (
     CommitShardRequest,
@@ -52,9 +53,10 @@ class BackgroundRequests:
             read = partial(self._node.read_shard, is_background=True)
             return await self._run_in_disk_order(drive, wanted, lambda one: one.shard, read)
 
-        return await self._run_per_drive(
-            reads, lambda r: r.drive, read_on, ShardOutcome.DRIVE_FAILED
-        )
+        with preload_entries(self._node.drives, [(read.drive, read.shard) for read in reads]):
+            return await self._run_per_drive(
+                reads, lambda r: r.drive, read_on, ShardOutcome.DRIVE_FAILED
+            )
 
     async def _read(self, read: GetShardRequest) -> Buffer | ShardOutcome:
         position, shard_length = self._locate(read.drive, read.shard)
@@ -89,7 +91,10 @@ class BackgroundRequests:
                 drive, wanted, lambda one: one[1], stat_one, reads_whole=verify
             )
 
-        return await self._run_per_drive(shards, lambda s: s[0], stat_on, ShardOutcome.DRIVE_FAILED)
+        with preload_entries(self._node.drives, shards):
+            return await self._run_per_drive(
+                shards, lambda s: s[0], stat_on, ShardOutcome.DRIVE_FAILED
+            )
 
     async def put(
         self, shards: Sequence[PutShardRequest], payload: memoryview

@@ -21,7 +21,12 @@ from storage_node.drive.committer import (
     make_awaitable_outcomes,
 )
 from storage_node.drive.drive import Drive, NodeProcessRun
-from storage_node.drive.key_queries import THREADED_LOOKUP_BLOBS_MIN, keys_between, keys_of_blobs
+from storage_node.drive.key_queries import (
+    THREADED_LOOKUP_BLOBS_MIN,
+    keys_between,
+    keys_of_blobs,
+    preload_entries,
+)
 from storage_node.drive.reader import CachedRead, ShardReader
 from storage_node.drive.recovery import read_boot_id
 from storage_node.drive.segment_usage import SnapshotCoveredRevision
@@ -313,7 +318,8 @@ class Node:
         outcomes: list[ShardOutcome] = []
         while (start := len(outcomes)) < len(shards):
             size = DELETE_BATCH_SIZE if self.budget.is_serving_clients() else IDLE_DELETE_BATCH_SIZE
-            outcomes += await self._delete(shards[start : start + size])
+            with preload_entries(self._drives, some := shards[start : start + size]):
+                outcomes += await self._delete(some)
         return tuple(outcomes)
 
     async def _delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> list[ShardOutcome]:

@@ -13,7 +13,7 @@ import contextlib
 import errno
 import sqlite3
 import struct
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -64,6 +64,11 @@ DELETE FROM shards WHERE key IN (SELECT substr(?1, at, 17) FROM n)
 _DELETE_DAMAGE_MARKS = """
 WITH RECURSIVE n(at) AS (SELECT 1 UNION ALL SELECT at + 17 FROM n WHERE at + 17 <= ?2)
 DELETE FROM damaged WHERE key IN (SELECT substr(?1, at, 17) FROM n)
+"""
+_SELECT_SHARDS = """
+WITH RECURSIVE n(at) AS (SELECT 1 UNION ALL SELECT at + 17 FROM n WHERE at + 17 <= ?2)
+SELECT key, entry FROM n CROSS JOIN shards
+WHERE key = substr(?1, at, 17) AND typeof(entry) = 'blob' AND length(entry) = 28
 """
 _SET_META = "INSERT OR REPLACE INTO meta VALUES (?, ?)"
 _SHARD_COUNT_ROW_NAME = "shards"
@@ -192,6 +197,8 @@ class ShardIndex:
         self._flushing_change = 0
         self._recent: dict[bytes, bytes] = {}
         self._flushing: dict[bytes, bytes] = {}
+        self._preloaded: dict[bytes, bytes] = {}
+        """Copies of rows of the file. Changes in memory take precedence until they are written."""
         self._marks: dict[bytes, bool] = {}
         self.reload()
 
@@ -238,8 +245,28 @@ class ShardIndex:
         if entry is None:
             entry = self._flushing.get(key)
             if entry is None:
-                return self.find_entry_on_disk(key)
+                return self._preloaded.get(key) or self.find_entry_on_disk(key)
         return entry or None
+
+    @contextlib.contextmanager
+    def preload(self, keys: Collection[bytes]) -> Iterator[None]:
+        """Read many entries with one query, for the calls of `find` in the block.
+
+        Do not use this while the index is being rebuilt, because a rebuild writes the file directly.
+        """
+        wanted = b"".join(sorted(keys))
+        with contextlib.suppress(*CORRUPTION_ERRORS):  # `find` reads again, and reports the damage
+            self._preloaded.update(
+                self._reader.execute(_SELECT_SHARDS, (wanted, len(wanted))).fetchall()
+            )
+        try:
+            yield
+        finally:
+            self._drop_preloaded(keys)
+
+    def _drop_preloaded(self, keys: Iterable[bytes]) -> None:
+        for key in keys if self._preloaded else ():
+            self._preloaded.pop(key, None)
 
     def find_entry_on_disk(self, key: bytes) -> bytes | None:
         """Return a shard's encoded entry, ignoring in-memory changes. Thread-safe."""
@@ -429,6 +456,7 @@ class ShardIndex:
         self._flushing, self._flushing_change = {}, 0
 
     def end_write_back(self) -> None:
+        self._drop_preloaded(self._flushing)
         self._flushing = {}
         self._stored += self._stored_change
         self._stored_change = self._flushing_change = 0
