@@ -236,6 +236,15 @@ def single_keys_read_by_txn(txn: Txn) -> list[bytes]:
     return keys
 
 
+def all_compares(txn: Txn) -> list[Compare]:
+    """Return the comparisons of a transaction and of those nested in either branch."""
+    compares = list(txn.compares)
+    for operation in (*txn.success, *txn.failure):
+        if isinstance(operation, Txn):
+            compares += all_compares(operation)
+    return compares
+
+
 def _record_comparison_outcomes(space: KeySpace, txn: Txn, path: list[bool]) -> None:
     """Append the outcome of each nested transaction's comparisons to `path`, outermost first."""
     succeeded = _all_comparisons_hold(space, txn.compares)

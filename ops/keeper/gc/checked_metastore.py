@@ -5,11 +5,11 @@ keys that it found absent. Verifying the compared key ranges therefore shows tha
 misled it, without a check of all rows (decision 0059).
 """
 
-from collections.abc import Iterator
 from typing import Any, cast
 
 from gateway.metadata import keys
-from placement.metastore.interface import Compare, Metastore, Txn, TxnResult, prefix_end
+from placement.metastore.interface import Metastore, Txn, TxnResult, prefix_end
+from placement.metastore.transactions import all_compares
 from placement.metastore.verification import RangeVerifyingMetastore, RowCheck
 
 _GUARD_PREFIXES = (keys.METADATA_REBUILT, keys.LONG_READS, keys.WRITE_WINDOWS, keys.SWEEP)
@@ -38,14 +38,7 @@ class _CheckedMetastore:
         await self._verifier.verify_rows(RowCheck(ranges, afresh))
 
     async def txn(self, txn: Txn) -> TxnResult:
-        ranges = {(each.key, each.range_end or each.key + b"\x00") for each in _compares_of(txn)}
+        ranges = {(each.key, each.range_end or each.key + b"\x00") for each in all_compares(txn)}
         if ranges:
             await self._verifier.verify_rows(RowCheck(tuple(sorted(ranges))))
         return await self._metastore.txn(txn)
-
-
-def _compares_of(txn: Txn) -> Iterator[Compare]:
-    yield from txn.compares
-    for operation in (*txn.success, *txn.failure):
-        if isinstance(operation, Txn):
-            yield from _compares_of(operation)

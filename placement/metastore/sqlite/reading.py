@@ -119,9 +119,8 @@ class CommittedReader:
         try:
             rows = self._execute(SELECT_KEYS[count], keys).fetchall()
             by_key = {kv.key: kv for kv in decode_rows(rows)}
-            for key in keys if len(by_key) < count else ():
-                if key not in by_key:
-                    self._reader.verify_neighboring_rows(key)
+            if len(by_key) < count:
+                self._reader.verify_rows_around([key for key in keys if key not in by_key])
         except sqlite3.Error as error:
             raise self._handle_read_error(error) from error
         return tuple(map(by_key.get, keys))

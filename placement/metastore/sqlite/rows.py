@@ -6,9 +6,10 @@ kind of key (its first two bytes), so a full scan can detect a missing row.
 """
 
 import sqlite3
+import struct
 from collections.abc import Iterable, Sequence
-from itertools import starmap
-from operator import add
+from itertools import groupby, islice, starmap
+from operator import add, itemgetter
 from typing import Any, Final, NoReturn
 
 import msgspec
@@ -156,10 +157,10 @@ def sum_difference(change: KeyChangeStates) -> int:
     return step if before is None else step - _checksum_to_int(checksum_of(before))
 
 
-def add_rows_to_sums(sums: Sums, keys: Iterable[bytes], checksums: Iterable[bytes]) -> None:
-    for key, checksum in zip(keys, checksums, strict=True):
-        kind = key[:KEY_PREFIX_SIZE_BYTES]
-        sums[kind] = (sums.get(kind, 0) + _checksum_to_int(checksum)) & SUM_MASK
+def add_rows_to_sums(sums: Sums, keys: Sequence[bytes], checksums: Sequence[bytes]) -> None:
+    numbers = iter(struct.unpack(f"<{len(keys)}Q", b"".join(checksums)))
+    for kind, run in groupby(map(itemgetter(slice(KEY_PREFIX_SIZE_BYTES)), keys)):
+        sums[kind] = (sums.get(kind, 0) + sum(islice(numbers, len(list(run))))) & SUM_MASK
 
 
 def encode_sums(sums: Sums) -> bytes:

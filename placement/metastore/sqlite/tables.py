@@ -6,6 +6,7 @@ All rows have checksums. Format 1 had none (see `upgrade`).
 
 import sqlite3
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -268,6 +269,18 @@ class SqliteReader:
         """
         decode_rows(self._execute(_NEIGHBORS, (start, end or start)).fetchall())
 
+    def verify_rows_around(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Verify the last row before each key and the first row from it on, and return their keys.
+
+        This proves the same as `verify_neighboring_rows`, with fewer queries. Raises RowDamaged.
+        """
+        rows = []
+        for at in range(0, len(keys), _RANGES_PER_QUERY):
+            some = keys[at : at + _RANGES_PER_QUERY]
+            bounds = [key for key in map(bytearray, some) for _side in range(2)]
+            rows += self._execute(_SELECT_AROUND[len(some)], bounds).fetchall()
+        return [kv.key for kv in decode_rows(rows)]
+
     def count(self, key: bytes, range_end: bytes | None) -> int:
         where, bounds = _build_range_where_clause(key, range_end)
         count: int = self._execute(
@@ -313,11 +326,14 @@ class SqliteKeySpace:
         Call this right after `begin_journal`. As in a scan, the neighboring rows are verified.
         """
         self.flush()
-        for at in range(0, len(ranges), _RANGES_PER_QUERY):
-            batch = ranges[at : at + _RANGES_PER_QUERY]
-            starts = [start for start, _ in batch for _side in range(2)]
-            rows = self._connection.execute(_SELECT_AROUND[len(batch)], starts).fetchall()
-            found = sorted([kv.key for kv in decode_rows(rows)])
+        pending = deque(sorted(ranges))
+        while pending:
+            batch = [pending.popleft() for _ in range(min(len(pending), _RANGES_PER_QUERY))]
+            starts = [start for start, _ in batch]
+            found = sorted(self._reader.verify_rows_around(starts))
+            # Ranges that start between the same two rows as the last one need no query.
+            while pending and bisect_left(found, pending[0][0]) == bisect_left(found, starts[-1]):
+                batch.append(pending.popleft())
             for start, end in batch:
                 if start < end and bisect_left(found, start) == bisect_left(found, end):
                     self._empty_ranges.add((start, end))

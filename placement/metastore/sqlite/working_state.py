@@ -11,7 +11,7 @@ from placement.metastore.sqlite.change_history import RevisionChanges
 from placement.metastore.sqlite.check import RowVerifier
 from placement.metastore.sqlite.database import LockedMetadataFile
 from placement.metastore.sqlite.tables import SqliteKeySpace, read_leases
-from placement.metastore.transactions import execute_txn, single_keys_read_by_txn
+from placement.metastore.transactions import all_compares, execute_txn, single_keys_read_by_txn
 
 RECORD_SIZE_BYTES_MAX = 4 << 20
 """The size limit for the values in one batch. The batch's last transaction may exceed it."""
@@ -55,7 +55,7 @@ class TentativeBatchState:
         for txn in txns:
             if isinstance(txn.work, Txn):
                 prefetched += single_keys_read_by_txn(txn.work)
-                compared += txn.work.compares
+                compared += all_compares(txn.work)
         self.keys.begin_journal()
         self._revisions = []
         self.keys.prefetch(prefetched)
