@@ -56,6 +56,7 @@ from ops.keeper.repair.shard_scan import (
     LocatedBlob,
     ScanPosition,
     blobs_per_lookup,
+    check_placement,
     locate_blobs,
     scan_blob_pages,
 )
@@ -584,7 +585,7 @@ class ShardScan:
     ) -> bool:
         """Check and count a page's blobs. Return False if they must be rechecked after repair."""
         awaited, nodes = self._view().awaited, dict(self._nodes)
-        found = await locate_blobs(page.refs, nodes, self._view().placement)
+        placed, found = await check_placement(page.refs, nodes, self._view().placement)
         if unreadable := [blob.ref for blob in found if blob.tolerance < 0]:
             # Shards that move during a lookup can be missed on both drives.
             found = [b for b in found if b.tolerance >= 0] + await locate_blobs(unreadable, nodes)
@@ -597,8 +598,11 @@ class ShardScan:
             return False
         await self._rebuild_missing(findings, nodes, view, others)
         findings.misplaced += sum(count_misplaced(view, blob) for blob in others)
+        for ref, drives in placed:
+            findings.count_blob(ref, ref.m)
+            scan.counter.add_placed(ref, drives)
         for blob in found:
-            findings.count_blob(blob)
+            findings.count_blob(blob.ref, blob.tolerance)
             scan.counter.add(with_offline_locations(view, blob, awaited))
         for manifest, error in page.unlisted:
             log.info("part table %s cannot be read: %s", manifest.blob.hex(), error)
@@ -608,7 +612,7 @@ class ShardScan:
         findings.damaged_records += len(page.damaged)
         findings.position = page.next
         self.progress.examined = findings.examined
-        self.progress.walked += len(found)
+        self.progress.walked += len(placed) + len(found)
         return True
 
     async def _rebuild_missing(

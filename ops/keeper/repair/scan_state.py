@@ -6,9 +6,9 @@ from collections.abc import Sequence
 import msgspec
 
 from gateway.metadata import keys
-from gateway.metadata.records import Record, RecordError, decode, encode
+from gateway.metadata.records import BlobRef, Record, RecordError, decode, encode
 from ops.keeper.repair.placement_view import PlacementView
-from ops.keeper.repair.shard_scan import LocatedBlob, ScanPosition
+from ops.keeper.repair.shard_scan import ScanPosition
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
 from placement.metastore.interface import Compare, DeleteRange, Metastore, Operation, Put, Txn
@@ -50,10 +50,10 @@ class ScanFindings(msgspec.Struct, array_like=True):
         self.offline |= view.awaited
         self.interrupted |= view.lost
 
-    def count_blob(self, blob: LocatedBlob) -> None:
-        left = blob.tolerance
+    def count_blob(self, ref: BlobRef, left: int) -> None:
+        """Count a blob that can lose `left` more drives."""
         self.examined += 1
-        self.missing += blob.ref.m - left
+        self.missing += ref.m - left
         self.unreadable += left < 0
         self.tolerance = left if self.tolerance is None else min(self.tolerance, left)
 

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
+from operator import itemgetter
 from typing import NamedTuple
 
 import msgspec
@@ -94,6 +95,10 @@ class LocatedBlob(msgspec.Struct):
         """Return whether shard `index` is on a drive that holds no other shard of the blob."""
         others = {h.drive for i, held in self.shards.items() if i != index for h in held}
         return any(location.drive not in others for location in self.shards.get(index, ()))
+
+
+PlacedBlob = tuple[BlobRef, Sequence[MapDrive]]
+"""A blob that has each shard on its preferred drive, and those drives by shard index."""
 
 
 class ScanPosition(NamedTuple):
@@ -302,53 +307,66 @@ async def locate_blobs(
 ) -> list[LocatedBlob]:
     """Locate the shards of the blobs. Raises PeerUnavailable.
 
-    With a `placement`, the preferred drives are asked first, and all drives only about the blobs
-    that are not complete there. A surplus copy of a complete blob's shard is then not reported.
+    With a `placement`, the drives are asked as in `check_placement`.
     """
-    # Sort the blobs, because neighboring ids are adjacent in the drives' indexes.
-    unique = [ref for _, ref in sorted({ref.blob: ref for ref in refs}.items())]
-    nodes = dict(sorted(nodes.items()))
-    complete = [] if placement is None else await _find_complete_blobs(unique, nodes, placement)
-    done = {blob.ref.blob for blob in complete}
-    others = [ref for ref in unique if ref.blob not in done]
-    wanted = [BlobId(ref.blob) for ref in others]
+    if placement is not None:
+        placed, others = await check_placement(refs, nodes, placement)
+        return [_as_located(*blob) for blob in placed] + others
+    unique, nodes = _sort_unique(refs), dict(sorted(nodes.items()))
+    wanted = [BlobId(ref.blob) for ref in unique]
     responses = await gather_all([_query_shard_holders(node, wanted) for node in nodes.values()])
-    return complete + merge_locations(others, dict(zip(nodes, responses, strict=True)))
+    return merge_locations(unique, dict(zip(nodes, responses, strict=True)))
 
 
-async def _find_complete_blobs(
+def _as_located(ref: BlobRef, drives: Sequence[MapDrive]) -> LocatedBlob:
+    return LocatedBlob(ref, {i: [ShardLocation(d.node, d.drive_id)] for i, d in enumerate(drives)})
+
+
+def _sort_unique(refs: Sequence[BlobRef]) -> list[BlobRef]:
+    """Sort blobs by id, because neighboring ids are adjacent in the drives' indexes."""
+    by_id = {ref.blob: ref for ref in refs}
+    return [by_id[blob] for blob in sorted(by_id)]
+
+
+async def check_placement(
     refs: Sequence[BlobRef], nodes: Mapping[str, NodeInterface], placement: Placement
-) -> list[LocatedBlob]:
-    """Return the blobs whose preferred drives each hold their shard, and no other."""
+) -> tuple[list[PlacedBlob], list[LocatedBlob]]:
+    """Return the blobs whose preferred drives each hold just their own shard, and locate the others.
+
+    Only the others are looked up on all drives, so a surplus copy of a complete blob's shard is not
+    reported. Raises PeerUnavailable.
+    """
+    nodes = dict(sorted(nodes.items()))
     lookups: dict[str, list[tuple[DriveId, BlobId]]] = {name: [] for name in nodes}
-    preferred: list[tuple[BlobRef, Sequence[MapDrive]]] = []
-    for ref in refs:
+    preferred: list[PlacedBlob] = []
+    held: dict[bytes, set[ShardHolder]] = {}
+    for ref in _sort_unique(refs):
         blob = BlobId(ref.blob)
         drives = placement.of_blob(blob).preferred_drives(placement.partition(blob), ref.k + ref.m)
-        if all(drive.node in nodes for drive in drives):
-            preferred.append((ref, drives))
-            for drive in drives:
+        preferred.append((ref, drives))
+        held[blob] = set()
+        for drive in drives:
+            if drive.node in lookups:
                 lookups[drive.node].append((drive.drive_id, blob))
-    located = {ref.blob: LocatedBlob(ref, {}) for ref, _ in preferred}
 
     async def query_node(name: str) -> None:
-        for some in chunks(sorted(lookups[name]), LOOKUPS_PER_CALL):
+        for some in chunks(sorted(lookups[name], key=itemgetter(0)), LOOKUPS_PER_CALL):
             wanted: dict[DriveId, list[BlobId]] = {}
             for drive, blob in some:
                 wanted.setdefault(drive, []).append(blob)
             for blob, holders in (await nodes[name].holders_on(wanted)).items():
-                for drive, index in holders:
-                    held = located[blob].shards.setdefault(index, [])
-                    if (location := ShardLocation(name, drive)) not in held:
-                        held.append(location)
+                held[blob].update(holders)
 
     await gather_all(map(query_node, nodes))
-    return [
-        found
-        for ref, drives in preferred
-        if len((found := located[ref.blob]).shards) == len(drives)
-        and found.is_correctly_placed(drives)
-    ]
+    placed: list[PlacedBlob] = []
+    others: list[BlobRef] = []
+    for ref, expected in preferred:
+        in_place = {(drive.drive_id, index) for index, drive in enumerate(expected)}
+        if held[ref.blob] == in_place and len(in_place) == ref.k + ref.m:
+            placed.append((ref, expected))
+        else:
+            others.append(ref)
+    return placed, await locate_blobs(others, nodes)
 
 
 async def _query_shard_holders(

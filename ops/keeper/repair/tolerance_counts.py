@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from gateway.metadata.records import BlobRef
 from ops.keeper.job_status import BlobAmount, RedundancyCount
 from ops.keeper.repair.catch_up.follower import CatchUp, CatchUpContext
 from ops.keeper.repair.catch_up.records import FINISHED_COUNT_KEY, RUNNING_COUNT_KEY
@@ -24,11 +25,11 @@ from ops.keeper.repair.placement_view import PlacementView, drive_order
 from ops.keeper.repair.shard_scan import (
     LocatedBlob,
     ScanPosition,
-    ShardLocation,
     blobs_per_lookup,
-    locate_blobs,
+    check_placement,
     scan_blob_pages,
 )
+from placement.cluster_map import MapDrive
 from placement.drive_classes import drive_class_of
 from placement.ids import DriveId
 from placement.runtime.progress import note_progress
@@ -41,6 +42,8 @@ A store has about one set per partition and scheme in use.
 """
 LOST = -1
 """The drive-loss tolerance reported for an unreadable blob, however many shards it lacks."""
+_ALL_DRIVES = -1
+"""The bit mask that includes every drive."""
 TIME_SHARE = 0.01
 """The share of a keeper's time that counting may take."""
 SAVED_UP_SECONDS_MAX = 2.0
@@ -110,14 +113,23 @@ class RedundancyCounter:
         """Whether `add` has been given every blob so far, so that `schemes` lacks none."""
 
     def add(self, blob: LocatedBlob) -> None:
-        self._m = max(self._m, blob.ref.m)
-        self.schemes.add((blob.ref.k, blob.ref.m, drive_class_of(blob.ref.blob)))
-        one = BlobTotal(1, blob.ref.size_bytes)
-        places = self._drive_bitmasks_of(blob)
+        self._add(blob.ref, self._drive_bitmasks_of(blob))
+
+    def add_placed(self, ref: BlobRef, drives: Sequence[MapDrive]) -> None:
+        """Count a blob that has one shard on each of the `drives`."""
+        bits, mask = self._bits, 0
+        for drive in drives:
+            mask |= 1 << bits.setdefault(drive.drive_id, len(bits))
+        self._add(ref, DriveMasks(ref.k, mask, ()))
+
+    def _add(self, ref: BlobRef, places: DriveMasks) -> None:
+        self._m = max(self._m, ref.m)
+        self.schemes.add((ref.k, ref.m, drive_class_of(ref.blob)))
+        one = BlobTotal(1, ref.size_bytes)
         if places in self.held or len(self.held) < self._sets_max:
             self.held[places] = self.held.get(places, EMPTY_TOTAL).plus(one)
         else:
-            left = max(blob.tolerance, LOST)
+            left = places.tolerance(_ALL_DRIVES)
             self.coarse[left] = self.coarse.get(left, EMPTY_TOTAL).plus(one)
 
     def totals_by_tolerance(self, live: frozenset[DriveId]) -> dict[int, BlobTotal]:
@@ -331,11 +343,17 @@ class ToleranceCounts:
         pages = scan_blob_pages(self._metastore, self._objects, count.position, size)
         async with aclosing(pages):
             async for page in pages:
-                found = await locate_blobs(page.refs, self._nodes, self._view().placement)
+                placed, found = await check_placement(
+                    page.refs, self._nodes, self._view().placement
+                )
                 if not self._can_count():
                     return False
-                for blob in self._after_repair(found):
-                    count.counter.add(blob)
+                repaired = self._request_repairs(found)
+                for ref, drives in (*placed, *repaired.items()):
+                    count.counter.add_placed(ref, drives)
+                for blob in found:
+                    if blob.ref not in repaired:
+                        count.counter.add(blob)
                 count.damaged.update(kv.key for kv in page.damaged)
                 # An unreadable part table counts as one lost blob.
                 count.counter.is_complete &= not (page.damaged or page.unlisted)
@@ -345,8 +363,10 @@ class ToleranceCounts:
                     return False
         return True
 
-    def _after_repair(self, found: Sequence[LocatedBlob]) -> Sequence[LocatedBlob]:
-        """Hand the blobs that need repair to the catch-up, and return all as they will be then.
+    def _request_repairs(
+        self, found: Sequence[LocatedBlob]
+    ) -> Mapping[BlobRef, Sequence[MapDrive]]:
+        """Hand the blobs that need repair to the catch-up, and return the drives that they will have.
 
         Status reports them until they are repaired. The count would do so until the next count.
         """
@@ -357,12 +377,8 @@ class ToleranceCounts:
             if needs_repair(view, blob) and blob.tolerance >= 0
         }
         if not faulty or not (catch_up := self._catch_up()) or not catch_up.suspect(list(faulty)):
-            return found
-        repaired = [
-            LocatedBlob(ref, {i: [ShardLocation(d.node, d.drive_id)] for i, d in enumerate(drives)})
-            for ref, drives in faulty.items()
-        ]
-        return [blob for blob in found if blob.ref not in faulty] + repaired
+            return {}
+        return faulty
 
     async def _save_position(self, count: _RunningCount, *, is_complete: bool) -> None:
         """Store a long count's progress now and then, and delete it at the end."""
