@@ -123,8 +123,8 @@ class PartitionPass:
         suspects = [
             SuspectBlob(blob, shards, priority)
             for blob, shards in page.blobs.items()
-            if view.placement.partition(blob) in self.signatures
-            and (priority := rules.priority(blob, shards)) is not None
+            if (partition := view.placement.partition(blob)) in self.signatures
+            and (priority := rules.priority(blob, partition, shards)) is not None
             and priority > self._tried_up_to
         ]
         start, middle, end = map(id_fraction, (self._position, page.end, self._end))

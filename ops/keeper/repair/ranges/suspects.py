@@ -78,7 +78,8 @@ def _checksum(data: bytes) -> int:
 class RepairNeedEstimator:
     """Guesses from a blob's shard locations, without its record, whether the blob needs repair.
 
-    `slots` are the cluster map positions of drives that are known to lack some shards.
+    `slots` are the cluster map positions of drives that are known to lack some shards. An
+    estimator keeps the locations that it is given, so do not use it after repair has changed them.
     """
 
     def __init__(self, view: PlacementView, slots: Collection[int] = ()) -> None:
@@ -89,20 +90,20 @@ class RepairNeedEstimator:
         for earlier in view.earlier_maps:  # a new drive has yet to receive its shards
             self._trusted &= {drive.drive_id for drive in earlier.drives}
         self._widths: dict[tuple[str, Partition, int], list[int]] = {}
-        self._priorities: dict[object, int | None] = {}
+        self._priorities: dict[object, tuple[ShardLocations, int | None]] = {}
+        """The last locations and their priority, by partition, drive class and number of shards."""
 
-    def priority(self, blob: BlobId, shards: ShardLocations) -> int | None:
+    def priority(self, blob: BlobId, partition: Partition, shards: ShardLocations) -> int | None:
         """Return how urgently a blob seems to need repair, or None if it does not.
 
         That is the number of drives that it can still lose if a shard can be rebuilt, and
         `MOVE_PRIORITY` if shards are only misplaced.
         """
         # Blobs of one partition nearly always have their shards on the same drives.
-        held = tuple([(index, *locations) for index, locations in shards.items()])
-        layout = self._view.placement.partition(blob), drive_class_of(blob), held
-        if layout not in self._priorities:
-            self._priorities[layout] = self._estimate_priority(blob, shards)
-        return self._priorities[layout]
+        kind = partition, drive_class_of(blob), len(shards)
+        if (last := self._priorities.get(kind)) is None or last[0] != shards:
+            last = self._priorities[kind] = shards, self._estimate_priority(blob, shards)
+        return last[1]
 
     def _estimate_priority(self, blob: BlobId, shards: ShardLocations) -> int | None:
         placement, seen = self._view.placement.of_blob(blob), max(shards) + 1
