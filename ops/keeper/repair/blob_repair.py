@@ -7,7 +7,15 @@ another copy of the shard was stored or verified.
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -52,8 +60,8 @@ MEMORY_BYTES_MAX = 256 << 20
 REPAIR_ERRORS = (ShardRebuildError, PeerUnavailable, MetastoreUnavailable)
 """The errors after which a later attempt to repair a blob may succeed."""
 
-DeleteSurplus = Callable[[Epoch, ShardLocation, ShardId], Awaitable[None]]
-"""A function that deletes an extra copy of a shard if the map's epoch is still current. It raises
+DeleteSurplus = Callable[[Epoch, ShardLocation, Sequence[ShardId]], Awaitable[None]]
+"""A function that deletes extra copies of shards if the map's epoch is still current. It raises
 one of `REPAIR_ERRORS` otherwise.
 """
 
@@ -282,7 +290,7 @@ class BlobRepair:
     async def _delete_other_copies(self, index: int, kept: DriveId, delete: DeleteSurplus) -> None:
         held = self._blob.shards[index]
         for location in [location for location in held if location.drive != kept]:
-            await delete(self._view.placement.map.epoch, location, ShardId(self._id, index))
+            await delete(self._view.placement.map.epoch, location, [ShardId(self._id, index)])
             held.remove(location)
 
     def _choose_drive(self, index: int) -> MapDrive:

@@ -158,4 +158,4 @@ class QuarantineRepair:
         # the same drive has replaced its entry and must not be deleted.
         (infos,) = await nodes[location.node].locate([shard.blob])
         if not any(info.drive == location.drive and info.shard == shard for info in infos):
-            await term.delete_surplus(view.placement.map.epoch, location, shard)
+            await term.delete_surplus(view.placement.map.epoch, location, [shard])

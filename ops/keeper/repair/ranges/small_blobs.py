@@ -5,9 +5,9 @@ a second envelope, and each missing or misplaced shard has a free drive to go to
 fails, to `BlobRepair`, which also reports damage.
 """
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -193,13 +193,12 @@ class SmallBlobBatch:
             for task in tasks
             if all(_is_on(task.blob, index, drive) for index, drive in task.targets.items())
         ]
-        moved = [t for t in stored if any(len(t.blob.shards[index]) > 1 for index in t.targets)]
-        # A blob whose old copy stays is finished by `BlobRepair`, which raises the error again.
-        errors = await asyncio.gather(*map(self._delete_old_copies, moved), return_exceptions=True)
-        failed = {
-            task.blob.ref.blob for task, e in zip(moved, errors, strict=True) if e is not None
-        }
-        return [BlobId(task.blob.ref.blob) for task in stored if task.blob.ref.blob not in failed]
+        await self._delete_old_copies(stored)
+        return [
+            BlobId(task.blob.ref.blob)
+            for task in stored
+            if all(len(task.blob.shards[index]) == 1 for index in task.targets)
+        ]
 
     async def _build_shards(self, tasks: Sequence[_Task]) -> list[_NewShard]:
         """Read the tasks' sources, and return the new shards of the tasks whose sources are intact."""
@@ -250,12 +249,22 @@ class SmallBlobBatch:
                 counts.add(len(body), is_move=index in task.blob.shards)
                 task.blob.shards.setdefault(index, []).append(location)
 
-    async def _delete_old_copies(self, task: _Task) -> None:
-        epoch, blob = self._view.placement.map.epoch, BlobId(task.blob.ref.blob)
-        for index in task.targets:
-            if len(held := task.blob.shards[index]) > 1:
-                await self._delete(epoch, held[0], ShardId(blob, index))
-                del held[0]
+    async def _delete_old_copies(self, tasks: Sequence[_Task]) -> None:
+        moved: dict[ShardLocation, list[tuple[LocatedBlob, int]]] = {}
+        for task in tasks:
+            for index in task.targets:
+                if len(held := task.blob.shards[index]) > 1:
+                    moved.setdefault(held[0], []).append((task.blob, index))
+
+        async def delete_from(old: ShardLocation) -> None:
+            shards = [ShardId(BlobId(blob.ref.blob), index) for blob, index in moved[old]]
+            # A blob whose old copy stays is finished by `BlobRepair`, which meets the error again.
+            with suppress(*REPAIR_ERRORS):
+                await self._delete(self._view.placement.map.epoch, old, shards)
+                for blob, index in moved[old]:
+                    blob.shards[index].remove(old)
+
+        await gather_all(map(delete_from, moved))
 
     async def _call_nodes(
         self,

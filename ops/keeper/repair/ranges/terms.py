@@ -13,7 +13,9 @@ from deleting that other copy:
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from bisect import bisect_left
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from itertools import accumulate
 
 import msgspec
 
@@ -31,6 +33,8 @@ from storage_node.interface import NodeInterface, ShardId, Superseded
 
 MayDelete = Callable[[], Awaitable[bool]]
 """Returns False while deletion is on hold, because the metadata may be older than the drives."""
+BATCH_SHARDS = 2048
+"""A batch of deletions ends at this many shards, so that each node's part fits into one request."""
 _DELETION_HELD_MESSAGE = "deletion is on hold"
 
 
@@ -41,9 +45,9 @@ class DeletionHeld(ShardRebuildError):
 class _ShardDeletion(msgspec.Struct, eq=False):
     epoch: Epoch
     location: ShardLocation
-    shard: ShardId
+    shards: Sequence[ShardId]
     refusal: str | None = "the deletion was interrupted"
-    """Why the shard was not deleted, or None once it is."""
+    """Why the shards were not all deleted, or None once they are."""
 
 
 class RangeLeadership:
@@ -84,24 +88,31 @@ class RangeLeadership:
         )
         return nodes
 
-    async def delete_surplus(self, epoch: Epoch, location: ShardLocation, shard: ShardId) -> None:
-        """Delete an extra copy of a shard if the map is still at `epoch`. Raises ShardRebuildError.
+    async def delete_surplus(
+        self, epoch: Epoch, location: ShardLocation, shards: Sequence[ShardId]
+    ) -> None:
+        """Delete a drive's extra copies of shards if the map is still at `epoch`.
 
-        Concurrent calls share the checks and the nodes' flushes.
+        Concurrent calls share the checks and the nodes' flushes. Raises ShardRebuildError.
         """
-        deletion = _ShardDeletion(epoch, location, shard)
+        deletion = _ShardDeletion(epoch, location, shards)
         self._queued.append(deletion)
         try:
             async with self._deleting:
-                if deletion in self._queued:
-                    batch, self._queued = self._queued, []
-                    await self._delete_batch(batch)
+                while deletion in self._queued:
+                    await self._delete_batch(self._take_batch())
         finally:
             if deletion in self._queued:
                 self._queued.remove(deletion)
         if deletion.refusal is not None:
             kind = DeletionHeld if deletion.refusal == _DELETION_HELD_MESSAGE else ShardRebuildError
             raise kind(f"a surplus shard was not deleted: {deletion.refusal}")
+
+    def _take_batch(self) -> list[_ShardDeletion]:
+        totals = list(accumulate(len(deletion.shards) for deletion in self._queued))
+        count = bisect_left(totals, BATCH_SHARDS) + 1
+        batch, self._queued = self._queued[:count], self._queued[count:]
+        return batch
 
     async def _delete_batch(self, batch: list[_ShardDeletion]) -> None:
         try:
@@ -136,9 +147,8 @@ class RangeLeadership:
         try:
             if (node := self._nodes.get(name)) is None:
                 raise PeerUnavailable(f"node {name} is offline")
-            await node.delete_surplus(
-                self.assignment.term, [(one.location.drive, one.shard) for one in deletions]
-            )
+            shards = [(one.location.drive, shard) for one in deletions for shard in one.shards]
+            await node.delete_surplus(self.assignment.term, shards)
         except PeerUnavailable as error:
             refusal = str(error)
             if isinstance(error, Superseded):

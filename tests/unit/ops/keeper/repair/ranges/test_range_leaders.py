@@ -10,12 +10,13 @@ from ops.keeper.framework.roster import ClusterRoster
 from ops.keeper.repair import blob_repair
 from ops.keeper.repair.ranges import leader, passes, plan, records, small_blobs
 from ops.keeper.repair.repair import RepairCoordination
-from ops.keeper.repair.shard_scan import locate_blobs
+from ops.keeper.repair.shard_scan import ShardLocation, locate_blobs
 from placement.cluster_map import DriveState
 from placement.hashing import Placement
 from placement.ids import BlobId, DriveId, Epoch, Partition
 from placement.membership.leadership import Leadership
 from storage_node.interface import NodeTooOld, ShardId
+from storage_node.rpc.wire import BATCH_COUNT_MAX
 from tests.support.doubles.repair_cluster import DRIVES, create_filled_cluster
 
 MANY = [DriveId(bytes([n]) * 16) for n in range(1, 25)]
@@ -292,3 +293,24 @@ async def test_nodes_learn_the_term_before_every_listing():
     assert len(calls) >= 4
     assert calls == ["begin_term", "shard_keys"] * (len(calls) // 2)
     assert set(cluster.node.terms) == {cluster.term}
+
+
+async def test_the_moves_of_all_passes_together_fit_into_the_nodes_requests():
+    """A node rejects a larger request, and then each blob would be moved again on its own."""
+    cluster = await create_filled_cluster(1)
+    await cluster.repair.work()
+    term, sizes = cluster.repair.ranges.term, []
+    assert term is not None
+
+    async def record(_, shards):
+        sizes.append(len(shards))
+        await asyncio.sleep(0)
+
+    cluster.node.delete_surplus = record  # type: ignore[method-assign, assignment]
+    shards = [ShardId(BlobId(bytes(16)), 0)] * small_blobs.BATCH_BLOBS_MAX
+    drive = ShardLocation("local", DRIVES[0])
+    await asyncio.gather(
+        *(term.delete_surplus(Epoch(1), drive, shards) for _ in range(leader.WORKERS))
+    )
+    assert sum(sizes) == leader.WORKERS * len(shards)
+    assert len(shards) < max(sizes) <= BATCH_COUNT_MAX
