@@ -11,6 +11,8 @@ TIMEOUT_SECONDS: Final = 10.0
 _RESPONSE_BODY_TIMEOUT_SECONDS: Final = 0.5
 """Time limit for the response body, which is read only so that the connection can be reused."""
 _RESPONSE_SIZE_BYTES_MAX: Final = 64 << 10
+_REJECTION_STATUSES: Final = frozenset({400, 409, 413, 422, 500})
+"""The statuses that can depend on the message. Others, such as 401 and 502, apply to all messages."""
 
 
 class DeliveryFailed(Exception):
@@ -19,6 +21,10 @@ class DeliveryFailed(Exception):
 
 class ReceiverOverloaded(DeliveryFailed):
     """The webhook asked for fewer requests."""
+
+
+class MessageRejected(DeliveryFailed):
+    """The webhook has rejected this message, and may well accept others."""
 
 
 class Webhook(NamedTuple):
@@ -50,6 +56,7 @@ class WebhookClient:
             raise DeliveryFailed(f"{type(error).__name__}: {error}") from error
         if not 200 <= status < 300:
             kind = ReceiverOverloaded if status in OVERLOAD_STATUSES else DeliveryFailed
+            kind = MessageRejected if status in _REJECTION_STATUSES else kind
             raise kind(f"the webhook responded with status {status}")
 
     def close(self) -> None:

@@ -17,7 +17,12 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from gateway.domain.broker_addresses import broker_system_for_url
-from gateway.http_client.webhook import TIMEOUT_SECONDS, DeliveryFailed, ReceiverOverloaded
+from gateway.http_client.webhook import (
+    TIMEOUT_SECONDS,
+    DeliveryFailed,
+    MessageRejected,
+    ReceiverOverloaded,
+)
 from gateway.metadata import keys
 from gateway.metadata.errors import SecretDecryptionFailed
 from gateway.metadata.objects.event_queue import EventRecord
@@ -250,7 +255,10 @@ class EventDelivery:
             # The window itself may have caused an overload, which must not reorder the events.
             is_recent = attempt.earlier_failures < OVERLOADS_PER_KEY_MAX
             holds_key = outbox.is_broker or (is_overloaded and is_recent)
-            attempt.fail(str(error), is_overloaded=is_overloaded, holds_key=holds_key)
+            if isinstance(error, MessageRejected):
+                attempt.reject(str(error), holds_key=holds_key)
+            else:
+                attempt.fail(str(error), is_overloaded=is_overloaded, holds_key=holds_key)
             # Drop old events only after an attempt: with a clock that is ahead, every event looks
             # too old.
             if key < self._expiry_cutoff_key(outbox.name):

@@ -419,8 +419,10 @@ class Replicator:
                 await self._send(route, waiting, attempt)
             except NoSuchBucket:
                 raise
-            except (RemoteRequestError, *_SOURCE_READ_ERRORS) as error:
+            except RemoteRequestError as error:
                 attempt.fail(str(error), is_overloaded=isinstance(error, RemoteOverloaded))
+            except _SOURCE_READ_ERRORS as error:
+                attempt.reject(str(error))
             finally:
                 route.counts.sent_bytes += route.sender.sent_bytes
                 route.sender.sent_bytes = 0

@@ -71,7 +71,7 @@ class QueueFeeder(Generic[K, T]):
         self._failed_keys_max = failed_keys_max
         self._window: SendWindow[K, tuple[K, T]] = SendWindow(self._send_entry, clock, limits)
         self._retries: dict[K, _Retry] = {}
-        self._new_failures_in_a_row = 0
+        self._new_failures_in_a_row = 0.0
         self._progressed = False
         self._failure: str | None = None
 
@@ -162,7 +162,8 @@ class QueueFeeder(Generic[K, T]):
                 self._retries.pop(key, None)
             return
         self._failure = attempt.failure
-        self._new_failures_in_a_row += before is None
+        if before is None:
+            self._new_failures_in_a_row += attempt.failure_weight
         if is_due and (before is not None or len(self._retries) < self._failed_keys_max):
             shortest, longest = BACKOFF_RANGE_SECONDS
             delay = min(shortest * 2 ** min(failures, 16), longest)

@@ -25,6 +25,8 @@ SLOW_SECONDS: Final = 15.0
 SLOW_TRANSFERS_MAX: Final = 8
 FAILURES_BEFORE_HALT: Final = 4
 """After this many failures in a row, the receiver is taken to be down."""
+REJECTIONS_BEFORE_HALT: Final = 256
+"""The limit for failures that concern only their item, and so say little about the receiver."""
 OVERLOADS_PER_KEY_MAX: Final = 6
 """If a key has failed this often, its 429 or 503 is attributed to the key and not to the load."""
 _FREE_BYTES: Final = 64 << 10
@@ -51,6 +53,8 @@ class Attempt:
         self.failure: str | None = None
         self.is_overloaded = False
         self.holds_key = False
+        self.failure_weight = 1.0
+        """How much a failure counts toward `FAILURES_BEFORE_HALT`."""
 
     def reserve(self, size_bytes: int) -> None:
         """Reserve the memory for a transfer. Call this once, before anything that cannot be repeated.
@@ -72,6 +76,11 @@ class Attempt:
     def fail(self, reason: str, *, is_overloaded: bool = False, holds_key: bool = True) -> None:
         """Report a failure. With `holds_key`, the key's later items are not sent."""
         self.failure, self.is_overloaded, self.holds_key = reason, is_overloaded, holds_key
+
+    def reject(self, reason: str, *, holds_key: bool = True) -> None:
+        """Report a failure that probably concerns only this item."""
+        self.fail(reason, holds_key=holds_key)
+        self.failure_weight = FAILURES_BEFORE_HALT / REJECTIONS_BEFORE_HALT
 
 
 class _Line(Generic[K, T]):
@@ -107,7 +116,7 @@ class SendWindow(Generic[K, T]):
         self._generation = 0
         """Counts the changes of size. Requests from before a change say nothing about the new size."""
         self._latencies: list[float] = []
-        self._failed = self._failed_in_a_row = 0
+        self._failed, self._failed_in_a_row = 0, 0.0
         self._last_latency_seconds = 0.0
         self._was_full = False
         self._used_at = -math.inf
@@ -262,7 +271,7 @@ class SendWindow(Generic[K, T]):
             if is_current:
                 self._latencies.append(seconds)
         elif is_current:
-            self._failed_in_a_row += 1
+            self._failed_in_a_row += attempt.failure_weight
             if self._failed_in_a_row >= FAILURES_BEFORE_HALT:
                 self.halt()
             self._failed += not attempt.earlier_failures

@@ -10,7 +10,12 @@ import msgspec
 import pytest
 
 from gateway.http_client.s3_client import RemoteResponse
-from gateway.http_client.webhook import TIMEOUT_SECONDS, DeliveryFailed, ReceiverOverloaded
+from gateway.http_client.webhook import (
+    TIMEOUT_SECONDS,
+    DeliveryFailed,
+    MessageRejected,
+    ReceiverOverloaded,
+)
 from gateway.metadata import keys
 from gateway.metadata.objects.event_queue import EventRecord
 from gateway.metadata.records import encode
@@ -208,6 +213,23 @@ async def test_webhook_that_is_down_gets_few_requests():
     await receiver.queue(range(500))
     await run_until(receiver.job, lambda: now() > 600)
     assert receiver.errors["rejected"] < 150
+
+
+@pytest.mark.parametrize("names", [range(101), ["same"] * 101])
+@in_virtual_time
+async def test_a_run_of_rejected_events_does_not_hold_up_the_next_one(names):
+    receiver, rejected = Receiver(), set[bytes]()
+
+    async def send(target, name, message):
+        if len(rejected) < 100 or message in rejected:
+            rejected.add(message)
+            raise MessageRejected("400")
+        await receiver.send(target, name, message)
+
+    receiver.job = EventDelivery(receiver.rig.metadata, receiver.rig.clock, send)
+    await receiver.queue(names)
+    await run_until(receiver.job, lambda: receiver.accepted, seconds=5)
+    assert [name for name, _ in receiver.accepted] == [f"b/{names[-1]}"]
 
 
 @in_virtual_time
