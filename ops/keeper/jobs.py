@@ -489,6 +489,7 @@ class BackgroundJobs:
                 cost=Cost.HEAVY,
                 close=self.accounting.close,
                 status=lambda: copy(self.accounting.progress),
+                is_behind=self.accounting.is_behind,
             ),
         ]
 

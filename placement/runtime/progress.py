@@ -3,16 +3,26 @@
 The listener is part of the task's context, so tasks that a job starts report to that job too.
 """
 
-from collections.abc import AsyncIterable, AsyncIterator, Callable
+from collections.abc import AsyncIterable, AsyncIterator
 from contextvars import ContextVar
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 T = TypeVar("T")
-_listener: ContextVar[Callable[[], None] | None] = ContextVar("progress_listener", default=None)
 
 
-def listen_for_progress(listener: Callable[[], None]) -> None:
-    """Call `listener` at each `note_progress` of the current task, and of tasks that it starts."""
+class ProgressListener(Protocol):
+    """Receives the calls of this module's functions."""
+
+    def note_progress(self) -> None: ...
+
+    def note_failure(self, error: BaseException) -> None: ...
+
+
+_listener: ContextVar[ProgressListener | None] = ContextVar("progress_listener", default=None)
+
+
+def listen_for_progress(listener: ProgressListener) -> None:
+    """Send `listener` the notes of the current task, and of the tasks that it starts."""
     _listener.set(listener)
 
 
@@ -22,7 +32,16 @@ def note_progress() -> None:
     Work that can take minutes must call this, or its job is reported as stalled.
     """
     if (listener := _listener.get()) is not None:
-        listener()
+        listener.note_progress()
+
+
+def note_failure(error: BaseException) -> None:
+    """Record that the current job has skipped a piece of work, so that the rest can go on.
+
+    A job that does so in every pass is reported as stalled. Do not call this for a user's mistake.
+    """
+    if (listener := _listener.get()) is not None:
+        listener.note_failure(error)
 
 
 async def note_each(items: AsyncIterable[T]) -> AsyncIterator[T]:

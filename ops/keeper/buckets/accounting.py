@@ -96,6 +96,10 @@ class BucketAccounting:
         )
         self.progress = AccountingStatus()
 
+    def is_behind(self) -> bool:
+        """Return whether buckets exist whose changes are not being counted."""
+        return bool(self._counts) and not self._is_watch_live
+
     async def close(self) -> None:
         """Save a last checkpoint, which shortens the next start's replay, and stop watching."""
         with contextlib.suppress(MetastoreUnavailable, TimeoutError):

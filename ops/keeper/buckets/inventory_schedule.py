@@ -27,13 +27,13 @@ from placement.errors import PlacementError
 from placement.metastore.interface import DeleteRange, KeyValue
 from placement.metastore.pages import iter_keys_with_prefix
 from placement.metastore.writes import write_if_unchanged
+from placement.runtime.progress import note_failure
 
 PAGE_BUCKETS: Final = 500
 _PASS_INTERVAL_SECONDS_MAX: Final = 600.0
-_REPORT_ERRORS: Final = (
-    *(S3Error, MetadataError, PlacementError, ObjectsError),
-    *(EncryptionError, KeyServiceError, RecordError),
-)
+_STORE_ERRORS: Final = (PlacementError, ObjectsError, RecordError)
+"""The errors that a report's configuration, such as a deleted destination, cannot cause."""
+_REPORT_ERRORS: Final = (*_STORE_ERRORS, S3Error, MetadataError, EncryptionError, KeyServiceError)
 
 log = logging.getLogger("ostraka.keeper.inventories")
 
@@ -82,6 +82,8 @@ class InventoryReports:
                 except _REPORT_ERRORS as error:
                     message = "inventory report %s of bucket %s was not written: %s"
                     log.warning(message, rule.id, entry.name, error)
+                    if isinstance(error, _STORE_ERRORS):
+                        note_failure(error)
         for kv in known.values():  # progress records of deleted configurations and buckets
             await write_if_unchanged(self._metastore, kv, DeleteRange(kv.key))
 

@@ -51,6 +51,7 @@ from placement.metastore.interface import (
 )
 from placement.metastore.pages import iter_pages
 from placement.runtime.clock import Clock
+from placement.runtime.progress import note_failure
 
 PAGE_RECORDS = 1000
 PAGE_BUCKETS = 200
@@ -211,11 +212,13 @@ class RulePass(ABC):
                     continue  # it was deleted during the pass
                 except (MetadataError, RecordError) as error:
                     log.warning("%s: %s", kv.key, error)
+                    note_failure(error)
                 except MetastoreUnavailable:
                     raise
-                except Exception:
+                except Exception as error:
                     # A bug. Skip the bucket, or every pass would resume here and fail again.
                     log.exception("applying the lifecycle rules of %s failed", kv.key)
+                    note_failure(error)
             if page.more:
                 yield
         if first == keys.BUCKETS:

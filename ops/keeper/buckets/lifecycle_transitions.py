@@ -29,7 +29,7 @@ from ops.keeper.repair.scheme_change import ObjectReencoder
 from ops.keeper.windows.rule import WindowLimits
 from ops.keeper.windows.sending import Attempt, SendWindow
 from placement.errors import OutcomeUnknown
-from placement.runtime.progress import note_progress
+from placement.runtime.progress import note_failure, note_progress
 
 TRANSITION = EventCause(TRANSITION_EVENT, SERVICE_PRINCIPAL, SERVICE_PRINCIPAL)
 WINDOW_LIMITS = WindowLimits(timeout_seconds=60, size_max=32)
@@ -159,6 +159,7 @@ class Transitions(RulePass):
         except (ObjectsError, OutcomeUnknown) as error:
             log.warning("%r was not transitioned to %s: %s", version.record_key, target, error)
             attempt.fail(str(error), holds_key=False)
+            note_failure(error)
         note_progress()
         if not is_moved:
             progress.skipped += 1

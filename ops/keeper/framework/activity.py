@@ -6,6 +6,7 @@ All durations are monotonic, so a jump of the wall clock changes nothing. A job 
 - It had a step running, was behind or had no leader, and made no progress.
 - Every step failed, even if each one advanced before it failed.
 - It failed again soon after each successful step, and its `progress` value stayed the same.
+- Every pass skipped a piece of work that had failed.
 """
 
 import msgspec
@@ -46,6 +47,9 @@ class JobActivity:
         self._relapses: _Failures | None = None
         """The failures that each followed a successful step."""
         self._progress_at_relapse: object = None
+        self._skips: _Failures | None = None
+        """The ends of the consecutive passes that have skipped failed work."""
+        self._has_pass_skipped = False
         self._lacks_leader = False
         self.runs_here = False
 
@@ -61,6 +65,10 @@ class JobActivity:
         if self._waiting_since is not None:
             self._waiting_since = self._clock.monotonic()
 
+    def note_failure(self, error: BaseException) -> None:
+        self._record_error(error)
+        self._has_pass_skipped = True
+
     def sample_progress(self) -> None:
         """Note progress if the job's `progress` value has changed since the last call."""
         if self.runs_here and (progress := self._job.progress()) != self._progress:
@@ -70,8 +78,11 @@ class JobActivity:
     def end_step(self, result: StepResult) -> None:
         job, self._failures = self._job, None
         self._lacks_leader = result is StepResult.NO_LEADER
+        if result is not StepResult.MORE_DUE:
+            self._end_pass()
         if result in (StepResult.MORE_DUE, StepResult.CAUGHT_UP):
-            self._status.recovered = bool(self._status.failures)
+            is_skipping = self._has_pass_skipped or self._skips is not None
+            self._status.recovered = bool(self._status.failures) and not is_skipping
             self._status.last_success_seconds = self._clock.now_ms() / 1000
             if not (job.is_behind() or (job.has_workers and result is StepResult.MORE_DUE)):
                 self._waiting_since = None
@@ -80,11 +91,21 @@ class JobActivity:
         if not self._lacks_leader:
             self._waiting_since = None
 
-    def fail_step(self, error: BaseException) -> None:
-        now, status = self._clock.monotonic(), self._status
+    def _end_pass(self) -> None:
+        now = self._clock.monotonic()
+        first = now if self._skips is None else self._skips.first
+        self._skips = _Failures(first, now) if self._has_pass_skipped else None
+        self._has_pass_skipped = False
+
+    def _record_error(self, error: BaseException) -> None:
+        status = self._status
         status.failures += 1
         status.last_error = f"{type(error).__name__}: {error}"[:ERROR_LENGTH_MAX]
         status.last_error_seconds, status.recovered = self._clock.now_ms() / 1000, False
+
+    def fail_step(self, error: BaseException) -> None:
+        now = self._clock.monotonic()
+        self._record_error(error)
         if self._failures is not None:
             self._failures.last = now
             return
@@ -112,8 +133,9 @@ class JobActivity:
     def _find_stall(self) -> tuple[Stall, float] | None:
         """Return the kind of the job's stall and the time when it began, if it has stalled."""
         since, failures = self._waiting_since, self._failures
-        if (relapses := self._recent_relapses()) and relapses.is_lasting:
-            return Stall.FAILING, relapses.first
+        for series in (self._recent_relapses(), self._skips):
+            if series and series.is_lasting:
+                return Stall.FAILING, series.first
         if since is None:
             return None
         # A retry that has been advancing for a long time may yet succeed.

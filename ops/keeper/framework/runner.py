@@ -89,7 +89,7 @@ class Keeper:
 
     async def _run_job_loop(self, steps: JobSteps) -> None:
         job = steps.job
-        listen_for_progress(steps.activity.note_progress)
+        listen_for_progress(steps.activity)
         await self._clock.sleep(job.first_after_seconds)
         while True:
             begun = self._clock.monotonic()

@@ -16,7 +16,7 @@ from ops.keeper.framework.runner import Keeper
 from ops.keeper.framework.steps import StoreConditions
 from ops.keeper.job_status import BucketHistoryStatus, JobStatus, JobStatuses
 from placement.errors import MetastoreUnavailable
-from placement.runtime.progress import note_progress
+from placement.runtime.progress import note_failure, note_progress
 from placement.runtime.supervised_tasks import cancel_and_wait
 from tests.sim.loop import Process, VirtualLoop
 from tests.support.doubles.health_inputs import cluster, machine
@@ -78,6 +78,12 @@ async def advance_and_fail() -> bool:
     return await fail()
 
 
+async def skip_a_bucket() -> bool:
+    note_failure(ZeroDivisionError("a bug"))
+    note_progress()
+    return True
+
+
 async def allow() -> bool:
     return True
 
@@ -102,6 +108,7 @@ def job(work: Callable[[], Awaitable[bool]], every_seconds: float = 5.0, **decla
         (job(in_turn(fail, succeed)), "failing"),
         (job(in_turn(ask_for_more, ask_for_more, fail)), "failing"),
         (job(advance_and_fail), "failing"),
+        (job(in_turn(skip_a_bucket, ask_for_more, succeed), STALL_SECONDS), "failing"),
         (job(hang), "stuck"),
         (job(succeed, is_behind=lambda: True), "stuck"),
         (job(ask_for_more, has_workers=True), "stuck"),
@@ -182,3 +189,9 @@ def test_stall_that_another_problem_explains_is_not_repeated() -> None:
     assert not is_reported("uuuuuu", findings("bucket-history", bucket_history=history))
     assert not is_reported("ffffff", findings("snapshot"))
     assert is_reported("ffffff", findings("garbage"))
+
+
+def test_a_pass_that_skips_nothing_ends_the_stall() -> None:
+    failing = [skip_a_bucket, succeed]
+    assert observe(job(in_turn(*failing, succeed), 60)) == []
+    assert observe(job(in_turn(*failing * 15, *[succeed] * 30), 60)) == ["failing", ""]
