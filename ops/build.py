@@ -14,6 +14,7 @@ from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.metadata import version
 from importlib.util import spec_from_file_location
 from types import CodeType
+from urllib.parse import quote, unquote
 
 import xxhash
 
@@ -23,6 +24,8 @@ DATABASE_ROLE_SUFFIX = "+database"
 """The suffix of the role that a gateway or keeper reports if it was started with `--metadata`."""
 COMMAND_ROLE = "admin"
 """The role of `ostraka admin` commands and other connections that nodes do not list as clients."""
+_MACHINE_NAME_LENGTH_MAX = 180
+"""A longer name is not reported, because nodes keep only 255 bytes of a process's name."""
 _ROOT = os.path.dirname(os.path.dirname(__file__))
 _PACKAGES = ("placement", "storage_node", "gateway", "ops")
 _FEATURE_LEVEL_PATTERN = re.compile(r"\+f([0-9]{1,9})\.")
@@ -119,6 +122,18 @@ def supports_feature(build: str, feature: Feature) -> bool:
     """Return whether a process with this build ID supports a feature."""
     level = _FEATURE_LEVEL_PATTERN.search(build)
     return level is not None and int(level[1]) >= feature
+
+
+def role_on_machine(role: str, machine: str) -> str:
+    """Add the physical machine to a role. Earlier releases look only at a role's start and end."""
+    name = quote(machine, safe="")
+    is_reported = role != COMMAND_ROLE and 0 < len(name) <= _MACHINE_NAME_LENGTH_MAX
+    return f"{role}@{name}" if is_reported else role
+
+
+def machine_of_role(role: str) -> str:
+    """Return the machine that `role_on_machine` has added to a role, or "" if there is none."""
+    return unquote(role.removesuffix(DATABASE_ROLE_SUFFIX).partition("@")[2])
 
 
 def process_name_for_nodes(role: str) -> str:

@@ -21,6 +21,9 @@ class NodeTraffic:
     gateway_connections: int
     uptime_seconds: float
     oldest_upload_seconds: float
+    gateway_machines: frozenset[str] = frozenset()
+    """The physical machines of the gateways, with "" for those that have not named theirs."""
+    keeper_machines: frozenset[str] = frozenset()
 
 
 def node_lacking_gateways(traffic: Mapping[str, NodeTraffic]) -> str:

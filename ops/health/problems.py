@@ -106,6 +106,7 @@ class Code(StrEnum):
     DRIVES_REMOVABLE = auto()
     WEAKER_OBJECTS = auto()
     SINGLE_MACHINE = auto()
+    SERVICE_ON_ONE_MACHINE = auto()
     SCHEME_NEEDS_MORE_MACHINES = auto()
     DRIVE_CLASS_CONCENTRATED = auto()
     SHARDS_DAMAGED = auto()
@@ -208,6 +209,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.DRIVES_SHARE_MACHINE: _LAYOUT_FAULT,
     Code.ETCD_MEMBERS_SHARE_MACHINE: _LAYOUT_FAULT._replace(check="etcd"),
     Code.SINGLE_MACHINE: _LAYOUT_NOTE,
+    Code.SERVICE_ON_ONE_MACHINE: _LAYOUT_NOTE,
     Code.SCHEME_NEEDS_MORE_MACHINES: _LAYOUT_NOTE,
     Code.RESTART_MUST_WAIT: _LAYOUT_NOTE._replace(effect=_DEGRADED),
     Code.DRAIN_BLOCKED: ProblemKind(_WARNING, _DEGRADED, "drives", "drives.md"),

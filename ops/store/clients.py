@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
@@ -18,7 +19,8 @@ from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
-from ops.build import COMMAND_ROLE, DATABASE_ROLE_SUFFIX, process_name_for_nodes
+from ops.build import COMMAND_ROLE, DATABASE_ROLE_SUFFIX, process_name_for_nodes, role_on_machine
+from ops.config.environment import MACHINE
 from ops.config.errors import ConfigError
 from ops.config.process_settings import NODE, ClusterSettings, EncryptionSettings, ProcessSettings
 from ops.errors import OperationFailed, convert_errors
@@ -214,6 +216,7 @@ async def connect_cluster(
     membership, metastore, record = stores
     if background:
         await _warn_about_etcd_version(membership)
+    name = role_on_machine(name, os.environ.get(MACHINE, ""))
     if patient and settings.database is not None:
         # Wait before connecting to the nodes, which report every connected gateway as serving.
         check = partial(require_no_pending_move, membership, metastore, settings.database)

@@ -256,8 +256,10 @@ def test_local_values_pull_no_image(rendered: dict[str, Any]) -> None:
     assert "names no registry" in rendered["single"]["notes"]
 
 
-def test_storage_nodes_report_their_machine(rendered: dict[str, Any]) -> None:
-    pod = pod_of(named_manifest(rendered, "cluster", "StatefulSet", "pots-ostraka-node"))
+@pytest.mark.parametrize("component", ["node", "gateway", "keeper"])
+def test_pods_report_their_machine(rendered: dict[str, Any], component: str) -> None:
+    kind = "StatefulSet" if component == "node" else "Deployment"
+    pod = pod_of(named_manifest(rendered, "cluster", kind, f"pots-ostraka-{component}"))
     machine = {"name": "POD_MACHINE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}
     assert machine in pod["containers"][0]["env"]
 

@@ -42,6 +42,8 @@ spec:
             {{- end }}
           env:
             {{- include "ostraka.addressEnv" . | nindent 12 }}
+            - name: POD_MACHINE
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             {{- include "ostraka.rootEnv" . | nindent 12 }}
             {{- include "ostraka.clusterEnv" . | nindent 12 }}
             {{- if $database.existingSecret }}

@@ -49,6 +49,8 @@ class StopEvidence:
     are_voters_missing: bool
     writer_machines: frozenset[str]
     """The keepers that can be the metadata writer, which `ostraka up` names after their machines."""
+    machines_by_service: Mapping[str, frozenset[str]]
+    """The machines of each stateless service that requests need, if all of them are known."""
 
     @property
     def machines(self) -> frozenset[str]:
@@ -60,7 +62,8 @@ class StopEvidence:
     def names(self) -> frozenset[str]:
         """Every name that something which can be stopped has."""
         members = (voter.name for voter in self.voters)
-        return self.machines.union(self.drives_by_name, members, self.writer_machines)
+        services = self.machines_by_service.values()
+        return self.machines.union(self.drives_by_name, members, self.writer_machines, *services)
 
 
 def gather_stop_evidence(inputs: HealthInputs) -> StopEvidence:
@@ -109,7 +112,16 @@ def gather_stop_evidence(inputs: HealthInputs) -> StopEvidence:
         ),
         are_voters_missing=sum(one.is_voter for one in etcd.members) < etcd.intended_voters,
         writer_machines=frozenset(one.keeper for one in writers if not one.is_failing),
+        machines_by_service=_locate_services(inputs),
     )
+
+
+def _locate_services(inputs: HealthInputs) -> dict[str, frozenset[str]]:
+    reports = inputs.traffic.values()
+    found = {"gateway": frozenset[str]().union(*(one.gateway_machines for one in reports))}
+    if inputs.database.holds_records:  # a keeper runs the metadata writer
+        found["keeper"] = frozenset[str]().union(*(one.keeper_machines for one in reports))
+    return {service: names for service, names in found.items() if names and all(names)}
 
 
 def _why_shards_may_be_elsewhere(

@@ -26,6 +26,7 @@ def machine_problems(evidence: StopEvidence, *, is_otherwise_ok: bool) -> Iterat
     """
     yield from _drive_layout_problems(evidence)
     yield from _etcd_layout_problems(evidence)
+    yield from _service_layout_problems(evidence)
     if is_otherwise_ok:
         # The problem `gateways_connecting` covers the gateways, with a time limit.
         verdict = judge_next_stop(dataclasses.replace(evidence, node_lacking_gateways=""))
@@ -51,6 +52,14 @@ def _drive_layout_problems(evidence: StopEvidence) -> Iterator[Problem]:
         yield problem(Code.SINGLE_MACHINE, machine_name=min(host_counts))
     elif shared := [machine for machine, hosts in host_counts.items() if hosts > 1]:
         yield problem(Code.DRIVES_SHARE_MACHINE, machines=join_names(shared))
+
+
+def _service_layout_problems(evidence: StopEvidence) -> Iterator[Problem]:
+    online = {one.host for one in evidence.locations if one.drive not in evidence.offline}
+    for service, machines in evidence.machines_by_service.items():
+        if len(machines) == 1 and len(online) >= _MACHINES_MIN:
+            yield problem(Code.SERVICE_ON_ONE_MACHINE, service=service, machine_name=min(machines))
+            return
 
 
 def _etcd_layout_problems(evidence: StopEvidence) -> Iterator[Problem]:

@@ -73,6 +73,11 @@ def judge_stop(evidence: StopEvidence, names: Collection[str]) -> StopVerdict:
         verdicts.append(_judge_quorum(evidence, lambda state: _has_quorum(state.voters, members)))
     if evidence.writer_machines and evidence.writer_machines.issubset(names):
         verdicts.append(StopVerdict(lasting_reason="no other keeper could write the metadata"))
+    verdicts += (
+        StopVerdict(lasting_reason=f"no {service} runs on another machine")
+        for service, machines in evidence.machines_by_service.items()
+        if machines.issubset(names)
+    )
     return _combine(verdicts)
 
 

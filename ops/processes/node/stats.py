@@ -5,7 +5,13 @@ from typing import NamedTuple
 
 import msgspec
 
-from ops.build import COMMAND_ROLE, DATABASE_ROLE_SUFFIX, build_id, parse_process_name
+from ops.build import (
+    COMMAND_ROLE,
+    DATABASE_ROLE_SUFFIX,
+    build_id,
+    machine_of_role,
+    parse_process_name,
+)
 from ops.health.node_traffic import NodeTraffic
 from ops.store.empty_directories import EmptyDirectoryFinder
 from placement.rpc.server import Request, RpcServer
@@ -21,6 +27,7 @@ class _Client(NamedTuple):
     host: str
     build: str
     has_database: bool
+    machine: str
 
 
 def build_stats_handler(
@@ -42,6 +49,8 @@ def build_stats_handler(
             count_gateway_connections(server),
             clock.monotonic() - started_at,
             stats["oldest_staged_seconds"],
+            frozenset(one.machine for _, one in clients if one.kind == _GATEWAY_CLIENT_KIND),
+            frozenset(one.machine for _, one in clients if one.kind != _GATEWAY_CLIENT_KIND),
         )
         details = {
             "build": build,
@@ -66,6 +75,5 @@ def _iter_connected_clients(server: RpcServer) -> Iterator[_Client]:
         role, build = parse_process_name(connection.peer_name)
         if role and role != COMMAND_ROLE:
             kind = "keeper" if role.startswith("keeper") else _GATEWAY_CLIENT_KIND
-            yield _Client(
-                kind, connection.protocol.peer_host, build, role.endswith(DATABASE_ROLE_SUFFIX)
-            )
+            host, has_database = connection.protocol.peer_host, role.endswith(DATABASE_ROLE_SUFFIX)
+            yield _Client(kind, host, build, has_database, machine_of_role(role))

@@ -148,3 +148,16 @@ def test_no_late_write_uses_a_scheme_that_status_has_forgotten(tmp_path):
         located = locate_all(cluster, ["slow", "log"])
         assert [blobs[-1].tolerance for blobs in located.values()] == [2, 2]
         assert s3.get_object(Bucket=BUCKET, Key="slow")["Body"].read() == body
+
+
+def test_the_machine_of_the_last_gateway_may_not_stop(tmp_path):
+    with small_cluster(tmp_path) as cluster:
+        gateway = cluster.members["gateway1"]
+        gateway.stop()
+        gateway.environment = {**gateway.environment, "POD_MACHINE": "host1"}
+        gateway.start()
+        gateway.await_output("ready ")
+        assert ask(cluster, "host2", "--wait", "2m")["ok"]
+        assert "no gateway runs on another machine" in ask(cluster, "host1")["reason"]
+        problems = status(cluster)["health"]["problems"]
+        assert "service_on_one_machine" in {problem["code"] for problem in problems}
