@@ -175,6 +175,7 @@ class BackgroundJobs:
             verify_metadata=self._checked.verify,
             should_drives_idle=self._should_drives_idle,
             is_rebuilding=self._is_rebuilding,
+            node_runs=lambda: dict(roles.node_runs().by_node),
         )
         self._rebuilt_shards, self._rebuilt_at = 0, -math.inf
         self._estimates = ProgressEstimates(clients.clock)

@@ -5,9 +5,12 @@ All durations are monotonic, so a jump of the wall clock changes nothing. A job 
 
 - It had a step running, was behind or had no leader, and made no progress.
 - Every step failed, even if each one advanced before it failed.
-- It failed again soon after each successful step, and its `progress` value stayed the same.
+- It failed again soon after each successful step, and its `progress` value stayed the same. A node's
+  restart starts this series over, because each one of a rolling restart can fail a step.
 - Every pass skipped a piece of work that had failed.
 """
+
+from collections.abc import Callable
 
 import msgspec
 
@@ -35,7 +38,8 @@ class _Failures(msgspec.Struct):
 class JobActivity:
     """The activity of one job on this keeper. The runner reports each step to it."""
 
-    def __init__(self, job: Job, clock: Clock) -> None:
+    def __init__(self, job: Job, clock: Clock, node_runs: Callable[[], object]) -> None:
+        self._node_runs = node_runs
         self._job = job
         self._clock = clock
         self._status = JobStatus()
@@ -46,7 +50,7 @@ class JobActivity:
         """The failures since the last successful step."""
         self._relapses: _Failures | None = None
         """The failures that each followed a successful step."""
-        self._progress_at_relapse: object = None
+        self._state_at_relapse: object = None
         self._skips: _Failures | None = None
         """The ends of the consecutive passes that have skipped failed work."""
         self._has_pass_skipped = False
@@ -111,10 +115,11 @@ class JobActivity:
             return
         self._failures = _Failures(now, now)
         self.sample_progress()
-        if (relapses := self._recent_relapses()) and self._progress == self._progress_at_relapse:
+        state = self._progress, self._node_runs()
+        if (relapses := self._recent_relapses()) and state == self._state_at_relapse:
             relapses.last = now
         else:
-            self._relapses, self._progress_at_relapse = _Failures(now, now), self._progress
+            self._relapses, self._state_at_relapse = _Failures(now, now), state
 
     def status(self) -> JobStatus:
         self.sample_progress()

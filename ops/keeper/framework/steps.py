@@ -34,6 +34,8 @@ class StoreConditions(msgspec.Struct, frozen=True):
     should_drives_idle: Callable[[], bool] = lambda: False
     is_rebuilding: Callable[[], bool] = lambda: False
     """Returns whether missing shards are being rebuilt. A rebuild that cannot advance is none."""
+    node_runs: Callable[[], object] = lambda: None
+    """Returns a value that changes whenever a node stops or starts."""
 
 
 class JobSteps:
@@ -41,7 +43,7 @@ class JobSteps:
 
     def __init__(self, job: Job, clock: Clock, conditions: StoreConditions) -> None:
         self.job = job
-        self.activity = JobActivity(job, clock)
+        self.activity = JobActivity(job, clock, conditions.node_runs)
         self._clock = clock
         self._conditions = conditions
         self._is_caught_up = False

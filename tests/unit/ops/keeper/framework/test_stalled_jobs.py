@@ -195,3 +195,10 @@ def test_a_pass_that_skips_nothing_ends_the_stall() -> None:
     failing = [skip_a_bucket, succeed]
     assert observe(job(in_turn(*failing, succeed), 60)) == []
     assert observe(job(in_turn(*failing * 15, *[succeed] * 30), 60)) == ["failing", ""]
+
+
+def test_a_failure_at_each_restart_of_a_rolling_restart_is_no_stall() -> None:
+    steps = [fail, *[succeed] * 10]
+    restarts = StoreConditions(node_runs=lambda: asyncio.get_running_loop().time() // 100)
+    assert observe(job(in_turn(*steps)), restarts) == []
+    assert observe(job(in_turn(*steps))) == ["failing"]

@@ -306,7 +306,7 @@ async def test_the_moves_of_all_passes_together_fit_into_the_nodes_requests():
         sizes.append(len(shards))
         await asyncio.sleep(0)
 
-    cluster.node.delete_surplus = record  # type: ignore[method-assign, assignment]
+    cluster.node.delete_surplus = record  # type: ignore[method-assign]
     shards = [ShardId(BlobId(bytes(16)), 0)] * small_blobs.BATCH_BLOBS_MAX
     drive = ShardLocation("local", DRIVES[0])
     await asyncio.gather(
