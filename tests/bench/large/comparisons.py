@@ -4,7 +4,7 @@ import os
 import random
 import statistics
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import NamedTuple
 
 from ops.health.result import State
@@ -41,13 +41,17 @@ class Reading(NamedTuple):
     by_process: CpuSeconds | None = None
 
 
+Turns = Generator[Reading | None, None, None]
+"""A step's readings. None gives the other store a turn, because a machine's speed varies over time."""
+
+
 def _cpu_readings(store: Store, name: str, used: CpuSeconds, target: float) -> Iterator[Reading]:
     yield Reading(name, usage.ostraka_total(used), target, used)
     if store.is_cluster:
         yield Reading("  with the databases", sum(used.values()), target)
 
 
-def measure_restarts(store: Store, workload: Workload) -> Iterator[Reading]:
+def measure_restarts(store: Store, workload: Workload) -> Turns:
     """Time the start of `serve`, or of one node that has missed writes, until the state is `ok`."""
     writes = min(WRITES_DURING_RESTART, workload.size // 25)
 
@@ -70,7 +74,7 @@ def measure_restarts(store: Store, workload: Workload) -> Iterator[Reading]:
         yield Reading(f"seconds to ok after {name}{missed}", seconds, RESTART_RATIO_MAX)
 
 
-def measure_requests(store: Store, workload: Workload) -> Iterator[Reading]:
+def measure_requests(store: Store, workload: Workload) -> Turns:
     """Measure the CPU time per request with random keys, in the round with the median cost."""
     small_size = workload.size // SIZE_RATIO
     page_keys = min(1000, small_size // 2)
@@ -96,15 +100,19 @@ def measure_requests(store: Store, workload: Workload) -> Iterator[Reading]:
         (f"listing of {page_keys:,} keys", list_pages, 200),
         ("PUT", lambda count: objects.put_extra(store, count), 1000),
     )
-    with running(store):
+    # The sweep's first pass would fall into one of the cases. The step `idle` counts it.
+    with running(store, {"ops.keeper.gc.sweep.FIRST_PASS_DELAY_SECONDS": 3600.0}):
         for name, work, count in cases:
             work(count)
-            rounds = [measure(work, count) for _ in range(REQUEST_ROUNDS)]
+            rounds = []
+            for _ in range(REQUEST_ROUNDS):
+                yield None
+                rounds.append(measure(work, count))
             median = sorted(rounds, key=lambda used: sum(used.values()))[REQUEST_ROUNDS // 2]
             yield from _cpu_readings(store, f"CPU ms per {name}", median, REQUEST_RATIO_MAX)
 
 
-def measure_idle(store: Store, workload: Workload) -> Iterator[Reading]:
+def measure_idle(store: Store, workload: Workload) -> Turns:
     """Measure an idle period that contains one pass of the lifecycle rules and one of the sweep."""
     seconds = workload.idle_seconds
     constants = {
@@ -113,14 +121,16 @@ def measure_idle(store: Store, workload: Workload) -> Iterator[Reading]:
     }
     with running(store, constants):
         store.wait_for("the first sweep", lambda s: s.jobs.sweep and s.jobs.sweep.passes)
-        time.sleep(seconds / 4)
-        before = usage.read_cpu(store)
-        time.sleep(seconds)
+        yield None
+        time.sleep(seconds / 8)
+        before, until = usage.read_cpu(store), time.monotonic() + seconds
+        yield None
+        time.sleep(max(until - time.monotonic(), 0))
         used = usage.subtract(usage.read_cpu(store), before)
         yield from _cpu_readings(store, f"CPU seconds in {seconds:g} idle s", used, IDLE_RATIO_MAX)
 
 
-def measure_header_reads(store: Store, _: Workload) -> Iterator[Reading]:
+def measure_header_reads(store: Store, _: Workload) -> Turns:
     """Count the headers that the nodes read from the loss of the metadata until the first GET."""
     log = store.directory / "header-reads"
     log.write_bytes(b"")

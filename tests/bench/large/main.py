@@ -11,12 +11,14 @@ import subprocess
 import sys
 import time
 import traceback
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 from tests.bench.large import comparisons, costs, jobs, recovery, usage
 from tests.bench.large.cluster import ClusterStore
-from tests.bench.large.comparisons import SIZE_RATIO, Reading, Workload
+from tests.bench.large.comparisons import SIZE_RATIO, Reading, Turns, Workload
 from tests.bench.large.preparation import prepare
 from tests.bench.large.results import (
     Comparison,
@@ -31,7 +33,7 @@ from tests.tools.cache import PUBLIC_CACHE
 
 SIZES = {"serve": 2_000_000, "etcd": 500_000, "postgres": 500_000}
 SIZE_MIN = 10_000
-COMPARISONS: dict[str, Callable[[Store, Workload], Iterator[Reading]]] = {
+COMPARISONS: dict[str, Callable[[Store, Workload], Turns]] = {
     "idle": comparisons.measure_idle,
     "requests": comparisons.measure_requests,
     "restart": comparisons.measure_restarts,
@@ -66,14 +68,22 @@ def open_store(directory: Path, kind: str, size: int) -> Store:
 
 
 def compare(name: str, stores: dict[str, Store], workload: Workload, result: StepResult) -> None:
-    readings = []
-    for size, store in stores.items():
-        store.report(name)
-        prepare(store)
-        with usage.peak_memory(store) as peaks:
-            readings.append(list(COMPARISONS[name](store, workload)))
-        result.peak_mib[size] = peaks
-    for small, large in zip(*readings, strict=True):
+    readings: dict[str, list[Reading]] = {size: [] for size in stores}
+    with ExitStack() as stack:
+        turns: deque[tuple[str, Turns]] = deque()
+        for size, store in stores.items():
+            store.report(name)
+            prepare(store)
+            result.peak_mib[size] = stack.enter_context(usage.peak_memory(store))
+            turns.append((size, stack.enter_context(closing(COMPARISONS[name](store, workload)))))
+        while turns:
+            size, step = turns.popleft()
+            for reading in step:
+                if reading is None:
+                    turns.append((size, step))
+                    break
+                readings[size].append(reading)
+    for small, large in zip(*readings.values(), strict=True):
         by_process = {"small": small.by_process, "large": large.by_process}
         shown = {size: used for size, used in by_process.items() if used}
         result.figures.append(Comparison(large.name, small.value, large.value, large.target, shown))

@@ -20,6 +20,7 @@ QUICK_GARBAGE = {
     "ops.keeper.gc.garbage.GRACE_SECONDS": 0.0,
     "ops.keeper.gc.garbage.RETENTION_SECONDS": 0.0,
     "ops.keeper.gc.write_windows.WINDOW_SECONDS": 1.0,
+    "placement.metastore.sqlite.check.CHECK_TIME_SHARE": 0.9,
 }
 IDLE_GARBAGE_ENTRIES_MAX = 50
 """The canary keeps a few entries in the garbage queue."""
@@ -114,6 +115,16 @@ def prepare(store: Store) -> None:
     store.save(is_tidy=True)
 
 
+def load_page_cache(store: Store) -> None:
+    """Read all files. Otherwise only the small store would be cached, and by chance part of the large."""
+    buffer = bytearray(1 << 20)
+    for path in store.directory.rglob("*"):
+        if path.is_file():
+            with path.open("rb", buffering=0) as file:
+                while file.readinto(buffer):
+                    pass
+
+
 @contextmanager
 def running(
     store: Store,
@@ -127,6 +138,7 @@ def running(
     With `is_busy`, the settings keep a job running, and the state `ok` is enough.
     """
     prepare(store)
+    load_page_cache(store)
     with store.configured(constants, environment):
         store.start()
         store.wait_until_ok()
