@@ -83,7 +83,8 @@ def tolerance_text(health: Health) -> str:
         health.tolerance.machines,
         health.tolerance.zones,
     )
-    if drives is None or drives <= 0:
+    # Before the first check, the figures assume that even a replaced drive has all its shards.
+    if drives is None or drives <= 0 or health.has(Code.NOT_SCANNED_YET):
         return ""
     sentences = [translate("health.drives_may_fail", count=drives)]
     if machines is not None:

@@ -11,6 +11,7 @@ from ops.health.node_traffic import NodeTraffic
 from ops.health.result import State
 from ops.health.stopping.evidence import gather_stop_evidence
 from ops.health.stopping.verdict import judge_stop, why_node_must_not_stop, why_rollout_must_wait
+from ops.health.text import tolerance_text
 from ops.keeper.repair.node_runs import NodeProcessIds
 from ops.keeper.writer_reports import WriterReport
 from placement.balance import balance_map
@@ -273,3 +274,8 @@ def test_the_last_machines_of_a_service_that_requests_need_may_not_stop():
     assert state_and_codes(with_services([""])) == (State.OK, set())
     on_postgresql = replace(apart, database=ObservedDatabase(holds_records=True))
     assert "no keeper" in may_stop(on_postgresql, "m2").lasting_reason
+
+
+def test_status_promises_no_tolerance_before_the_drives_are_checked():
+    assert "2 more drives can fail" in tolerance_text(assess_health(settled(THREE)))
+    assert not tolerance_text(assess_health(settled(THREE, keeper={"has_scanned": False})))
