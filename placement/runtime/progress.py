@@ -36,7 +36,7 @@ def note_progress() -> None:
 
 
 def note_failure(error: BaseException) -> None:
-    """Record that the current job has skipped a piece of work, so that the rest can go on.
+    """Record that the current job has skipped a piece of work, so that the rest can continue.
 
     A job that does so in every pass is reported as stalled. Do not call this for a user's mistake.
     """

@@ -263,16 +263,16 @@ def test_the_last_machines_of_a_service_that_requests_need_may_not_stop():
         machines = {"gateway_machines": frozenset(gateways), "keeper_machines": frozenset(keepers)}
         return with_traffic(settled(THREE), **machines)
 
-    together, apart = with_services(["m1"]), with_services(["m1", "diskless"])
+    together, separate = with_services(["m1"]), with_services(["m1", "diskless"])
     assert "no gateway" in may_stop(together, "m1").lasting_reason
     assert state_and_codes(together) == (State.OK, {"service_on_one_machine"})
     assert verdicts(together) == ("", "")
     assert may_stop(together, "m2").is_safe
-    assert may_stop(apart, "m1").is_safe
-    assert state_and_codes(apart) == (State.OK, set())
-    assert "no gateway" in may_stop(apart, "m1", "diskless").lasting_reason
+    assert may_stop(separate, "m1").is_safe
+    assert state_and_codes(separate) == (State.OK, set())
+    assert "no gateway" in may_stop(separate, "m1", "diskless").lasting_reason
     assert state_and_codes(with_services([""])) == (State.OK, set())
-    on_postgresql = replace(apart, database=ObservedDatabase(holds_records=True))
+    on_postgresql = replace(separate, database=ObservedDatabase(holds_records=True))
     assert "no keeper" in may_stop(on_postgresql, "m2").lasting_reason
 
 
