@@ -121,7 +121,9 @@ class Node:
             self.budget = NodeBudget(meter.is_cpu_busy)
         else:
             self.budget = NodeBudget(lambda: cpu_pressure() > BUSY_CPU_PRESSURE)
-        self._committer = Committer(flusher, watchdog, cpu_pressure=cpu_pressure)
+        self._committer = Committer(
+            flusher, watchdog, cpu_pressure=cpu_pressure, room_seconds=timeouts.call_seconds
+        )
         self._terms = FencingTerms()
         run = NodeProcessRun(int.from_bytes(randomness.token(4), "little") | 1, clock.monotonic())
         self.stager = ShardStager(files, flusher, watchdog, self._committer, run)

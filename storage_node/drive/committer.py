@@ -40,8 +40,6 @@ GROUP_RECORDS_MAX = 2048
 GROUP_SIZE_BYTES_MAX = 8 << 20
 WAITING_SIZE_BYTES_MAX = 128 << 20
 """The most bytes that may be queued for commit. Beyond this, puts fail with NodeBusy."""
-MAKE_ROOM_TIMEOUT_SECONDS = 20.0
-"""A drive fails if it takes longer than this to preallocate space or start a new segment."""
 
 
 class NodeBusy(Exception):
@@ -119,8 +117,9 @@ class Committer:
         watchdog: FlushWatchdog,
         *,
         cpu_pressure: CpuPressure = no_cpu_pressure,
-        room_seconds: float = MAKE_ROOM_TIMEOUT_SECONDS,
+        room_seconds: float,
     ) -> None:
+        """A drive fails if it takes over `room_seconds` to preallocate space or start a segment."""
         self._flusher = flusher
         self._watchdog = watchdog
         self._room_seconds = room_seconds

@@ -50,11 +50,9 @@ async def test_drive_with_a_stalled_flush_leaves_the_write_set_and_writes_contin
         await put(node, drives)
         stalled = threading.Event()
         files.folder(tmp_path / "drive2").stalled = stalled
-        loop = asyncio.get_running_loop()
-        began = loop.time()
-        blob, outcomes = await put(node, drives)
+        async with asyncio.timeout(4):  # the stall may also catch the preallocation of the segment
+            blob, outcomes = await put(node, drives)
         assert outcomes == (STORED, FAILED, STORED)
-        assert loop.time() - began < 3
         assert report_of(node, 1).condition is DriveCondition.FAILED
         assert "stalled" in report_of(node, 1).reason
         files.calls.clear()
@@ -123,7 +121,6 @@ async def test_a_large_commit_on_a_stalled_drive_fails_only_there(tmp_path: Path
 
 async def test_log_that_cannot_allocate_a_segment_fails_its_drive(tmp_path: Path) -> None:
     async with faulty_node(tmp_path) as (node, drives, files):
-        node._committer._room_seconds = 0.3
         stalled = threading.Event()
         files.folder(tmp_path / "drive1").stalled = stalled  # its first segment does not exist yet
         _, outcomes = await put(node, drives)
