@@ -140,3 +140,4 @@ def measure_rebuild(store: Store) -> Iterator[Figure]:
     scan = usage.subtract(rebuild.verified.cpu, rebuild.rebuilt.cpu)
     per_blob = usage.scale(scan, 1000 / rebuild.scanned_blobs)
     yield _cost("verify an object afterward", written, per_blob, None)
+    yield from rebuild.durations()

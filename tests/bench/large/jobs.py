@@ -9,8 +9,8 @@ from contextlib import closing
 from ops.admin.status import StatusResponse
 from ops.config.environment import SCRUB_PASS_SECONDS, SNAPSHOT_SECONDS
 from ops.keeper.gc.orphan_ledger import read_sweep_state
+from ops.keeper.gc.sweep_plan import unscanned_fraction
 from tests.bench.large import objects
-from tests.bench.large.costs import replace_drive
 from tests.bench.large.objects import BUCKET, OBJECT_SIZE_BYTES
 from tests.bench.large.preparation import (
     QUICK_GARBAGE,
@@ -34,24 +34,14 @@ LONG_AGO = "2020-01-01T00:00:00Z"
 
 
 def _time_whole_pass(store: Store, what: str, read: Callable[[StatusResponse], float]) -> float:
-    """Return the seconds between two increases of a pass number. The first pass may be partial."""
-
-    def wait_for_more_than(number: float) -> float:
-        return store.wait_for(what, lambda status: now if (now := read(status)) > number else 0)
-
-    number = wait_for_more_than(wait_for_more_than(0))
-    began = time.monotonic()
-    passes = wait_for_more_than(number) - number
-    return (time.monotonic() - began) / passes
+    """Return the seconds per pass. `read` gives the passes done, with their fraction, or 0."""
+    first, began = store.wait_for(what, read), time.monotonic()
+    last = store.wait_for(what, lambda status: now if (now := read(status)) >= first + 1 else 0)
+    return (time.monotonic() - began) / (last - first)
 
 
 def _count_shards(store: Store) -> int:
     return sum(drive.shards for drive in store.wait_until_ok().drives)
-
-
-def run_repair(store: Store) -> Iterator[Duration]:
-    with running(store):
-        yield from replace_drive(store).durations()
 
 
 def run_redundancy_count(store: Store) -> Iterator[Duration]:
@@ -71,7 +61,6 @@ def run_redundancy_count(store: Store) -> Iterator[Duration]:
         return time.time() - count.began_at_seconds, blobs
 
     with running(store, constants):
-        began = time.time()
         seconds, blobs = store.wait_for("the redundancy count", read_new_count)
     if blobs < store.size:
         raise BenchmarkFailed(f"the redundancy count found only {blobs:,} blobs")
@@ -79,10 +68,14 @@ def run_redundancy_count(store: Store) -> Iterator[Duration]:
 
 
 def run_scrub(store: Store) -> Iterator[Duration]:
-    with running(store, environment={SCRUB_PASS_SECONDS: "1"}):
-        seconds = _time_whole_pass(
-            store, "the scrub", lambda status: status.jobs.scrub.number if status.jobs.scrub else 0
+    def read_passes(status: StatusResponse) -> float:
+        scrub = status.jobs.scrub
+        return (
+            1 + scrub.number + scrub.partition / scrub.partitions if scrub and scrub.shards else 0
         )
+
+    with running(store, environment={SCRUB_PASS_SECONDS: "1"}):
+        seconds = _time_whole_pass(store, "the scrub", read_passes)
         if (scrub := store.wait_until_ok().jobs.scrub) and (scrub.damaged or scrub.different):
             raise BenchmarkFailed(f"the scrub found damage: {scrub}")
         yield Duration("scrub", seconds, _count_shards(store), "shards")
@@ -98,11 +91,13 @@ def run_sweep(store: Store) -> Iterator[Duration]:
     }
     with running(store, constants), store.open_metadata() as call:
 
-        def read_scan_number(_: StatusResponse) -> int:
-            position = call(read_sweep_state)[0].position
-            return 1 + position.scan_number if position else 0
+        def read_passes(_: StatusResponse) -> float:
+            if (position := call(read_sweep_state)[0].position) is None:
+                return 0
+            fraction = 1 - unscanned_fraction(position) if position.cursors else 0
+            return float(1 + position.scan_number + fraction)
 
-        seconds = _time_whole_pass(store, "the sweep", read_scan_number)
+        seconds = _time_whole_pass(store, "the sweep", read_passes)
         yield Duration("sweep", seconds, _count_shards(store), "shards")
 
 
@@ -114,6 +109,8 @@ def run_snapshot(store: Store) -> Iterator[Duration]:
         return (status.jobs.snapshot and status.jobs.snapshot.number) or 0
 
     with running(store, environment={SNAPSHOT_SECONDS: "1"}, is_busy=True):
+        first = store.wait_for("a snapshot", change_and_read_number)
+        store.wait_for("the next snapshot", lambda status: change_and_read_number(status) > first)
         seconds = _time_whole_pass(store, "the snapshot", change_and_read_number)
     yield Duration("metadata snapshot", seconds, store.size)
 

@@ -40,7 +40,6 @@ COMPARISONS: dict[str, Callable[[Store, Workload], Turns]] = {
     "headers": comparisons.measure_header_reads,
 }
 JOBS: dict[str, Callable[[Store], Iterator[Figure]]] = {
-    "repair": jobs.run_repair,
     "count": jobs.run_redundancy_count,
     "scrub": jobs.run_scrub,
     "sweep": jobs.run_sweep,
