@@ -115,6 +115,7 @@ class RpcClient:
         self._closed = False
         self._opening: asyncio.Future[None] | None = None
         self._reconnecting: asyncio.Task[None] | None = None
+        self._redial = asyncio.Event()
         self._pinging: asyncio.TimerHandle | None = None
         self._silent_seconds = 0.0
         self.local_silence_seconds_max: float | None = None
@@ -240,6 +241,10 @@ class RpcClient:
 
     # --- connecting ---
 
+    def redial(self) -> None:
+        """End the pause between attempts to connect, because the peer is known to be back."""
+        self._redial.set()
+
     async def _dial(self) -> None:
         """Connect and perform the handshake. Raise OSError or ProtocolError on failure."""
         self._opening = opening = self._loop.create_future()
@@ -285,6 +290,7 @@ class RpcClient:
     async def _dial_until_open(self) -> None:
         delay = _BACKOFF_SECONDS_MIN
         while True:
+            self._redial.clear()
             try:
                 async with asyncio.timeout(DIAL_TIMEOUT_SECONDS):
                     await self._dial()
@@ -293,8 +299,12 @@ class RpcClient:
             except (OSError, ProtocolError) as error:  # TimeoutError is an OSError
                 self._log_dial_failure(error)
             if isinstance(self._target, TcpEndpoint):
-                await asyncio.sleep(delay * (0.5 + self._randomness.uniform()))
-                delay = min(delay * 2, _BACKOFF_SECONDS_MAX)
+                try:
+                    async with asyncio.timeout(delay * (0.5 + self._randomness.uniform())):
+                        await self._redial.wait()
+                    delay = _BACKOFF_SECONDS_MIN
+                except TimeoutError:
+                    delay = min(delay * 2, _BACKOFF_SECONDS_MAX)
             else:
                 await asyncio.sleep(_LOCAL_REDIAL_SECONDS)
 

@@ -450,6 +450,9 @@ class NodeClient:
         """Return the seconds that a drive takes to flush one block. Raises NodeTooOld."""
         return _decode_seconds((await self._call(NodeVerb.TIME_FLUSH, wire.encode(drive))).header)
 
+    def redial(self) -> None:
+        self._rpc.redial()
+
     async def close(self) -> None:
         await self._rpc.close()
         for connection in (self._bulk, self._plain):

@@ -53,6 +53,8 @@ class UnregisteredNode(NodeClient):
     def watch_health(self) -> AsyncIterator[None]:
         raise PeerUnavailable(f"node {self._name} is not registered")
 
+    def redial(self) -> None: ...
+
     async def close(self) -> None: ...
 
 
@@ -98,6 +100,8 @@ class NodeDirectory(Mapping[str, NodeInterface]):
             if entry is None or entry[0] != key:
                 self._drop_node_client(name)
                 self._clients[name] = (key, self._connect(record))
+            else:
+                entry[1].redial()  # a restarted node must be in use by the time status says `ok`
         unregistered = [name for name in self._clients if name not in self._view.nodes]
         for name in unregistered[: max(len(unregistered) - UNREGISTERED_CLIENTS_MAX, 0)]:
             self._drop_node_client(name)

@@ -149,6 +149,9 @@ class Link:
         self._replied_until = 0.0
         process.on_death.append(lambda: self.disconnect("the client died"))
 
+    def redial(self) -> None:
+        """Do nothing, because every call connects."""
+
     async def call(
         self,
         verb: int,

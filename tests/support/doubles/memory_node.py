@@ -299,6 +299,8 @@ class MemoryNode:
 
     def close_deleted_files(self) -> None: ...
 
+    def redial(self) -> None: ...
+
     async def reports(self) -> tuple[DriveReport, ...]:
         self._called("reports")
         conditions = {None: DriveCondition.UP, ShardOutcome.DRIVE_FULL: DriveCondition.FULL}

@@ -1,12 +1,15 @@
 """The directory of nodes as they register, leave and move."""
 
 import asyncio
+import ssl
 
+import msgspec
 import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, encode
 from gateway.objects.topology import Topology
+from ops.store.clients import node_client_factory
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId, Epoch, Slot
@@ -14,12 +17,15 @@ from placement.membership.records import DriveRecord, NodeRecord
 from placement.membership.registrar import NodeRegistrar
 from placement.membership.view import MembershipView
 from placement.metastore.interface import Put, Txn
-from placement.runtime.clock import SystemClock
+from placement.rpc.handshake import ClusterKey
+from placement.rpc.server import RpcServer
+from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
 from storage_node.interface import NodeInterface
 from storage_node.rpc.node_directory import NodeDirectory
 from tests.support.doubles.memory_metastore import MemoryMetastore
 from tests.support.doubles.memory_node import MemoryNode
+from tests.support.local_cluster import free_ports
 from tests.support.waiting import eventually_async
 
 IDS = [DriveId(bytes([i + 1]) * 16) for i in range(3)]
@@ -175,6 +181,34 @@ async def test_a_reconnected_node_is_used_before_the_next_poll(
         await asyncio.sleep(0)
     assert rig.topology.health.writable == {0, 1, 2}
     await rig.close()
+
+
+async def test_a_node_that_registers_again_is_dialed_at_once(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("placement.rpc.client._BACKOFF_SECONDS_MIN", 3600)
+    caplog.set_level("DEBUG", "ostraka")
+    clock, key, (port,) = SystemClock(), b"k" * 32, free_ports(1)
+    metastore = MemoryMetastore(clock)
+    view = MembershipView(metastore, clock)
+    await view.start()
+    connected: list[str] = []
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    connect = node_client_factory(key, tls, "w", SystemRandomness(), on_connect=connected.append)
+    nodes = NodeDirectory(view, connect)
+    record = msgspec.structs.replace(node("n"), address=f"127.0.0.1:{port}")
+    before, after = (NodeRegistrar(metastore, record, clock) for _ in range(2))
+    await before.start([])
+    await eventually_async(lambda: "cannot connect" in caplog.text, 10)
+    await before.close()
+
+    server = RpcServer({}, name="n")
+    await server.listen_tcp("127.0.0.1", port, ClusterKey(key))
+    await after.start([])
+    await eventually_async(lambda: connected == ["n"], 10)
+    for close in (nodes.close, view.close, after.close):
+        await close()
+    await server.close(drain_seconds=1)
 
 
 async def test_a_changed_map_is_followed() -> None:
