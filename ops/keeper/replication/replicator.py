@@ -55,6 +55,7 @@ from ops.keeper.replication.queues import (
 )
 from ops.keeper.replication.requests import has_long_tags
 from ops.keeper.replication.sender import (
+    RemoteInternalError,
     RemoteOverloaded,
     RemoteStoreClient,
     ReplicaRejected,
@@ -419,6 +420,8 @@ class Replicator:
                 await self._send(route, waiting, attempt)
             except NoSuchBucket:
                 raise
+            except RemoteInternalError as error:
+                attempt.reject(str(error))
             except RemoteRequestError as error:
                 attempt.fail(str(error), is_overloaded=isinstance(error, RemoteOverloaded))
             except _SOURCE_READ_ERRORS as error:

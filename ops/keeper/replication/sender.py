@@ -68,6 +68,10 @@ class RemoteOverloaded(RemoteRequestError):
     """The remote store asked for fewer requests."""
 
 
+class RemoteInternalError(RemoteRequestError):
+    """The remote store returned 500, which may concern only this version."""
+
+
 class _InvalidRequest(ReplicaRejected):
     """The remote store returned InvalidRequest, for example for a part without a checksum."""
 
@@ -307,6 +311,7 @@ def _require_healthy(response: RemoteResponse) -> None:
     if is_unable or is_elsewhere or response.status in _RETRYABLE_STATUSES:
         code, _ = parse_error(response.body)
         kind = RemoteOverloaded if response.status in OVERLOAD_STATUSES else RemoteRequestError
+        kind = RemoteInternalError if response.status == HTTPStatus.INTERNAL_SERVER_ERROR else kind
         raise kind(f"the remote store returned {response.status} {code}".strip())
 
 

@@ -266,12 +266,11 @@ async def test_recreated_bucket_appears_in_the_status() -> None:
 async def test_unreadable_or_temporarily_rejected_version_does_not_block_others() -> None:
     harness = await ReplicatedBucket().ready()
     names = [f"{number:02}" for number in range(40)]
-    harness.far.failing = set(names[30:])
+    harness.far.failing = set(names[:10])
     for name in names:
         await harness.put(name)
-    for _ in range(4):
-        await harness.later(BACKOFF_RANGE_SECONDS[1])
-    assert sorted(key for _, key in harness.far.methods_and_keys()) == names[:30]
+    await harness.later()
+    assert sorted(key for _, key in harness.far.methods_and_keys()) == names[10:]
     assert await harness.waiting() == 10
     harness.far.failing.clear()
     await harness.later(BACKOFF_RANGE_SECONDS[1])
