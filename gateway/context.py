@@ -5,13 +5,13 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
+from gateway.blobs.store import ObjectStore
 from gateway.domain.ldap.throttle import SignInThrottle
 from gateway.domain.storage.compression import allows_compression
 from gateway.kms.interface import KeyService
 from gateway.ldap.directory import Directory
 from gateway.metadata.records import BucketRecord
 from gateway.metadata.store import Metadata
-from gateway.objects.store import ObjectStore
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.tenants.control import TenantControl
 from placement.cluster_map import EXTENDED_OBJECTS_FORMAT

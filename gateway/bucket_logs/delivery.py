@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from gateway.blobs.errors import ObjectsError
 from gateway.bucket_logs.line import format_log_line, operation_log_name
 from gateway.context import Context
 from gateway.domain.bucket_logging import EVENT_TIME, build_log_object_key
@@ -21,7 +22,6 @@ from gateway.http.message import HttpRequest
 from gateway.kms.interface import KeyServiceError
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import MetadataError, NoSuchBucket
-from gateway.objects.errors import ObjectsError
 from gateway.operation import Operation
 from gateway.operations.buckets.cors import PREFLIGHT
 from gateway.operations.history.past_objects import cached_source_bucket

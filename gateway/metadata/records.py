@@ -67,7 +67,7 @@ class PartRef(Record, frozen=True, kw_only=True):
     """One part of a multipart object.
 
     `number` is the client's part number. `salt` is used to derive an encrypted part's key
-    (`gateway.objects.encrypted`), and is b"" if the part is not encrypted.
+    (`gateway.blobs.content.encrypted`), and is b"" if the part is not encrypted.
     """
 
     number: int

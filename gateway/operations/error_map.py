@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from gateway.blobs import errors as objects
 from gateway.domain.encryption import EncryptionError, EncryptionErrorCode
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.tags import TagError, TooManyTags
@@ -9,7 +10,6 @@ from gateway.kms import interface as kms
 from gateway.metadata import errors as metadata
 from gateway.metadata.keys import unescape
 from gateway.metadata.records import ObjectRecordDamaged, RecordError
-from gateway.objects import errors as objects
 from gateway.s3.addressing import is_legacy_bucket_name
 from gateway.s3.errors import ErrorCode, S3Error
 from placement import errors as placement

@@ -7,6 +7,7 @@ configured no scheme is InvalidStorageClass.
 from collections.abc import Mapping
 from typing import Final
 
+from gateway.blobs.content.manifest import blob_layouts
 from gateway.context import Context
 from gateway.domain.storage_classes import (
     STANDARD,
@@ -18,7 +19,6 @@ from gateway.domain.storage_classes import (
 )
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import ObjectRecord
-from gateway.objects.manifest import blob_layouts
 from gateway.s3.errors import ErrorCode, S3Error
 
 STORAGE_CLASS: Final = "x-amz-storage-class"

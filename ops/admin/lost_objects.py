@@ -10,14 +10,14 @@ import binascii
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
+from gateway.blobs.content.manifest import decode_parts
+from gateway.blobs.errors import BlobDamaged
 from gateway.domain.versions import format_version_id
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import BUCKET_ID_SIZE_BYTES
 from gateway.metadata.history_format.history_records import NO_OBJECT, PURGED
 from gateway.metadata.records import BlobRef, BucketRecord, ObjectRecord, decode
 from gateway.metadata.unreadable import record_or_placeholder
-from gateway.objects.errors import BlobDamaged
-from gateway.objects.manifest import decode_parts
 from ops.admin.errors import invalid_cursor, no_such_bucket
 from ops.keeper.repair.shard_scan import PAGE_RECORDS, LocatedBlob, merge_locations, scan_versions
 from ops.store.clients import Clients

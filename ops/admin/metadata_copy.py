@@ -4,10 +4,10 @@ from typing import Final
 
 import msgspec
 
+from gateway.blobs.errors import ObjectsError
 from gateway.metadata import keys
 from gateway.metadata.records import decode, encode
 from gateway.metadata.snapshots import SnapshotPart
-from gateway.objects.errors import ObjectsError
 from ops.admin.errors import AdminError
 from ops.config.cluster_ports import machine_addresses
 from ops.keeper.tolerant_reads import iter_readable

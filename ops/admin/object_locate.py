@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
+from gateway.blobs.errors import ObjectsError
 from gateway.domain.versions import (
     VersionIdKind,
     classify_version_id,
@@ -19,7 +20,6 @@ from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
 from gateway.metadata.records import BlobRef, RecordError
 from gateway.metadata.unreadable import entry_or_placeholder, require_readable
-from gateway.objects.errors import ObjectsError
 from ops.admin.errors import AdminError, invalid_cursor, no_such_bucket, unavailable
 from ops.keeper.repair.shard_scan import blobs_of
 from ops.store.clients import Clients

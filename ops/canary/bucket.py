@@ -8,6 +8,9 @@ see them. The sweep follows any owner key, so it needs no exception.
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from gateway.blobs.store import ObjectStore
+from gateway.blobs.topology import Topology
+from gateway.blobs.write.staging import StagedBlob, StagedBytes
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import Buckets
 from gateway.metadata.entries import BucketEntry
@@ -16,9 +19,6 @@ from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.retry import Transactions, TxnOutcome
 from gateway.metadata.transactions.stored_blob import ShardsAndTxnSender, StoredBlob
-from gateway.objects.staging import StagedBlob, StagedBytes
-from gateway.objects.store import ObjectStore
-from gateway.objects.topology import Topology
 from gateway.s3.message import Principal
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, BucketId, DriveId

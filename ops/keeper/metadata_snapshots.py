@@ -12,6 +12,9 @@ from collections.abc import Sequence
 
 import msgspec
 
+from gateway.blobs.errors import ObjectsError
+from gateway.blobs.store import ObjectStore
+from gateway.blobs.write.commit import commit_blob
 from gateway.metadata import keys
 from gateway.metadata.errors import CommitPreconditionFailed
 from gateway.metadata.records import (
@@ -40,9 +43,6 @@ from gateway.metadata.snapshots import (
     snapshot_age_seconds,
 )
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.objects.commit import commit_blob
-from gateway.objects.errors import ObjectsError
-from gateway.objects.store import ObjectStore
 from ops.config.environment import SNAPSHOT_SECONDS
 from ops.config.intervals import seconds_from_environment
 from ops.keeper.job_status import SnapshotStatus

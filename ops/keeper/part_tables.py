@@ -5,10 +5,10 @@ from array import array
 from bisect import bisect_left
 from collections import OrderedDict
 
+from gateway.blobs.content.manifest import decode_parts
+from gateway.blobs.errors import ObjectsError
+from gateway.blobs.store import ObjectStore
 from gateway.metadata.records import BlobRef, RecordError
-from gateway.objects.errors import ObjectsError
-from gateway.objects.manifest import decode_parts
-from gateway.objects.store import ObjectStore
 
 CACHED_PARTS_MAX = 8_000_000
 """The most parts whose ids are cached, which take 64 MB."""

@@ -5,11 +5,11 @@ from collections.abc import Callable, Mapping, Sequence, Set
 from contextlib import aclosing
 from dataclasses import dataclass, field
 
+from gateway.blobs.read.reader import decode_stripes, has_valid_checksums
 from gateway.domain.storage.ranges import StripeGeometry, split_into_read_steps
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, digest_of
-from gateway.objects.reader import decode_stripes, has_valid_checksums
 from ops.keeper.batches import chunks
 from ops.rebuild.drive_scan import ShardFilter, scan_drives
 from placement.buffer import Buffer

@@ -13,6 +13,8 @@ from dataclasses import dataclass
 
 import msgspec
 
+from gateway.blobs.content.manifest import body_blobs, layout_of
+from gateway.blobs.errors import ObjectsError
 from gateway.domain.encryption import EncryptionKind
 from gateway.domain.storage_classes import RecordedScheme, has_too_few_data_shards
 from gateway.domain.versions import ENABLED
@@ -36,8 +38,6 @@ from gateway.metadata.records import (
 )
 from gateway.metadata.snapshots import MetadataRebuiltRecord, digest_of
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.objects.errors import ObjectsError
-from gateway.objects.manifest import body_blobs, layout_of
 from gateway.s3.message import Principal
 from ops.errors import OperationFailed
 from ops.keeper.batches import chunks

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from gateway.blobs.store import ObjectStore
+from gateway.blobs.topology import Topology
 from gateway.context import Context, KeyServices
 from gateway.kms.interface import KeyService
 from gateway.kms.ring import KeyRing
 from gateway.kms.vault import VaultTransit
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
-from gateway.objects.store import ObjectStore
-from gateway.objects.topology import Topology
 from ops.build import COMMAND_ROLE, DATABASE_ROLE_SUFFIX, process_name_for_nodes, role_on_machine
 from ops.config.environment import MACHINE
 from ops.config.errors import ConfigError

@@ -23,9 +23,9 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
 
+from gateway.blobs.topology import Topology
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, encode
-from gateway.objects.topology import Topology
 from placement.balance import balance_map, measure_imbalance, rebalance_with_drives
 from placement.cluster_map import PARTITIONS_DEFAULT, PARTITIONS_MIN, ClusterMap, MapDrive
 from placement.fair_shares import fair_shares

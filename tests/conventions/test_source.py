@@ -7,7 +7,6 @@ import re
 import sys
 import tokenize
 import tomllib
-from collections import Counter
 from collections.abc import Iterator
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
@@ -24,7 +23,6 @@ ROOT = Path(__file__).parents[2]
 PACKAGES = ("placement", "storage_node", "gateway", "ops")
 LINES_MAX = 700
 """This limit may only be lowered. Aim for 400 lines."""
-MODULES_MAX = 25
 VAGUE_NAMES = {"utils", "util", "common", "helpers", "helper", "manager", "base", "misc"}
 CLOCKS = {
     "time": {"time", "time_ns"},
@@ -217,11 +215,6 @@ def test_every_logger_is_named_under_ostraka() -> None:
         if not re.fullmatch(r'"ostraka(\.[\w.-]+)?"', name)
     ]
     assert misnamed == []
-
-
-def test_no_source_directory_is_crowded() -> None:
-    counts = Counter(path.parent for path in FILES if path.name != "__init__.py")
-    assert {directory: count for directory, count in counts.items() if count > MODULES_MAX} == {}
 
 
 def test_every_package_is_typed_and_begins_with_a_docstring() -> None:

@@ -3,10 +3,10 @@
 Another version of zstd may write other frames, so only the index is compared byte by byte.
 """
 
+from gateway.blobs.content.compressed import decompress_frame
+from gateway.blobs.content.manifest import decode_parts
 from gateway.domain.storage.frames import FrameLayout, decode_frame_offsets, encode_index
 from gateway.metadata.records import BlobCompression
-from gateway.objects.content.compressed import decompress_frame
-from gateway.objects.manifest import decode_parts
 
 PLAIN = b"ostraka " * 10
 BLOB = bytes.fromhex(

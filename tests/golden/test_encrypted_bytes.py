@@ -2,8 +2,8 @@
 
 import hashlib
 
+from gateway.blobs.content.encrypted import BlobCipher
 from gateway.kms.customer import unwrap_customer_data_key
-from gateway.objects.encrypted import BlobCipher
 
 DATA_KEY, SALT = bytes(range(32)), bytes(range(16))
 

@@ -6,8 +6,8 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from gateway.blobs.errors import BlobDamaged, BlobUnavailable
 from gateway.http.message import HttpRequest
-from gateway.objects.errors import BlobDamaged, BlobUnavailable
 from gateway.operations.error_map import to_s3_error
 from gateway.operations.keepalive_responses import KeepaliveStream
 from gateway.s3.errors import ClientDisconnected, ErrorCode

@@ -16,7 +16,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import tests.sim.world
-from gateway.objects.store import ObjectStore
+from gateway.blobs.store import ObjectStore
 from ops.store.map_store import MapStore
 from placement.class_changes import with_drive_classes, with_small_objects_on_ssd
 from placement.cluster_map import ClusterMap

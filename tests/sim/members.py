@@ -5,11 +5,11 @@ import logging
 from typing import Any
 
 from gateway.app import Gateway
+from gateway.blobs.topology import Topology
 from gateway.context import Context
 from gateway.domain.storage.new_key_prediction import NewKeyPrediction
 from gateway.http.message import HttpRequest
 from gateway.metrics import RequestCounts
-from gateway.objects.topology import Topology
 from gateway.operations.registry import OPERATIONS
 from gateway.s3.authentication import SignatureClaim
 from gateway.s3.message import Principal, S3Request

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-import gateway.objects.content.compressed
-import gateway.objects.drives.health
-import gateway.objects.store
+import gateway.blobs.content.compressed
+import gateway.blobs.drives.health
+import gateway.blobs.store
 import ops.keeper.gc.garbage
 import ops.keeper.gc.orphan_rules
 import ops.keeper.gc.sweep_plan
@@ -327,11 +327,11 @@ def prepare(world: World) -> None:
     `World.start`.
     """
     gc.disable()  # the process exits after the seed
-    gateway.objects.store.ThreadPoolExecutor = InlineExecutor  # type: ignore[attr-defined,assignment]
-    gateway.objects.content.compressed.FRAME_SIZE_BYTES = (
+    gateway.blobs.store.ThreadPoolExecutor = InlineExecutor  # type: ignore[attr-defined,assignment]
+    gateway.blobs.content.compressed.FRAME_SIZE_BYTES = (
         30_000  # so small objects have several frames
     )
-    gateway.objects.drives.health.POLL_SECONDS = POLL_SECONDS
+    gateway.blobs.drives.health.POLL_SECONDS = POLL_SECONDS
     ops.keeper.gc.garbage.GRACE_SECONDS = world.profile.garbage_seconds
     ops.keeper.gc.orphan_rules.RETENTION_HOURS = 0.0  # the hardest case for slow commits
     ops.keeper.gc.sweep_plan.SMALL_STORE_SHARDS_PER_DRIVE = 0  # sweep as in a large store

@@ -11,7 +11,7 @@ from placement.metastore.interface import Compare, Put, Txn, TxnResult
 class ShardsNotStored(Exception):
     """A `ShardsAndTxnSender` could not store every shard, so its transaction was not run.
 
-    `gateway.objects.commit.commit_blob` catches this and stores the shards on other drives.
+    `gateway.blobs.write.commit.commit_blob` catches this and stores the shards on other drives.
     """
 
 

@@ -9,6 +9,9 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from gateway.blobs.content.manifest import encode_parts
+from gateway.blobs.errors import ObjectsError
+from gateway.blobs.write.commit import commit_blob
 from gateway.context import Context
 from gateway.domain.conditions import WriteConditions
 from gateway.domain.multipart import (
@@ -40,9 +43,6 @@ from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord, PartRef, UploadRecord, encode
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.minio_replication import with_source_version
-from gateway.objects.commit import commit_blob
-from gateway.objects.errors import ObjectsError
-from gateway.objects.manifest import encode_parts
 from gateway.operation import Operation, ResourceKind, RouteMatch, build_event_cause
 from gateway.operations.multipart.parts import (
     UploadTarget,

@@ -2,13 +2,13 @@
 
 from dataclasses import dataclass
 
+from gateway.blobs.errors import BlobDamaged
+from gateway.blobs.write.bodies import StreamBody
 from gateway.context import Context
 from gateway.domain.multipart import PART_SIZE_BYTES_MAX
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.objects.read_leases import ending_read
 from gateway.metadata.records import PartRecord, UploadRecord
-from gateway.objects.bodies import StreamBody
-from gateway.objects.errors import BlobDamaged
 from gateway.operation import Operation, ResourceKind, RouteMatch
 from gateway.operations.keepalive_responses import EarlyHeadersCallback, Headers, with_keepalive
 from gateway.operations.multipart.parts import (

@@ -5,6 +5,9 @@ from dataclasses import dataclass
 
 import msgspec
 
+from gateway.blobs.content.body_staging import stage_body
+from gateway.blobs.content.encrypted import SALT_SIZE_BYTES, BlobCipher
+from gateway.blobs.write.commit import commit_blob
 from gateway.context import Context
 from gateway.domain.encryption import require_part_key
 from gateway.domain.quotas import UsageAmount
@@ -16,9 +19,6 @@ from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.multipart.uploads import COMPLETING, DONE, OPEN, UploadEntry
 from gateway.metadata.records import BlobRef, PartRecord, UploadRecord, decode, encode
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.objects.commit import commit_blob
-from gateway.objects.content.body_staging import stage_body
-from gateway.objects.encrypted import SALT_SIZE_BYTES, BlobCipher
 from gateway.operation import get_principal
 from gateway.operations.objects.encryption import (
     RequestedEncryption,

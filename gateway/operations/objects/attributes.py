@@ -5,12 +5,12 @@ from collections.abc import Sequence
 import msgspec
 
 from gateway.authorization import get_authorizer
+from gateway.blobs.content.manifest import client_visible_parts
 from gateway.context import Context
 from gateway.domain.versions import format_version_id
 from gateway.metadata.entries import etag_text
 from gateway.metadata.record_authorization import check_object_access
 from gateway.metadata.records import Checksum, PartRef
-from gateway.objects.manifest import client_visible_parts
 from gateway.operation import (
     Operation,
     ResourceKind,

@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from gateway.blobs.write.hashing import INLINE_SIZE_BYTES_MAX
 from gateway.context import Context
 from gateway.metadata.records import Checksum, ObjectRecord
-from gateway.objects.hashing import INLINE_SIZE_BYTES_MAX
 from gateway.operations.objects.encryption import has_md5_etag
 from gateway.operations.objects.put_object import OBJECT_SIZE_BYTES_MAX, build_checksum_record
 from gateway.operations.objects.ranges import PaceStream, stream_range

@@ -8,6 +8,9 @@ from typing import NamedTuple
 
 import msgspec
 
+from gateway.blobs.content.body_staging import stage_body
+from gateway.blobs.write.bodies import StreamBody
+from gateway.blobs.write.commit import commit_blob
 from gateway.context import Context
 from gateway.domain.conditions import WriteConditions
 from gateway.domain.encryption import EncryptionKind, EncryptionSpec
@@ -19,9 +22,6 @@ from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.objects.read_leases import ending_read
 from gateway.metadata.records import BlobRef, EncryptionEnvelope, ObjectRecord
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.objects.bodies import StreamBody
-from gateway.objects.commit import commit_blob
-from gateway.objects.content.body_staging import stage_body
 from gateway.operations.objects.encryption import (
     ObjectEncryptionKey,
     RequestedEncryption,

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 import msgspec
 
 from gateway.authorization import access_denied, get_authorizer
+from gateway.blobs.content.manifest import body_blobs
+from gateway.blobs.errors import BlobDamaged
 from gateway.context import Context
 from gateway.domain.conditions import (
     ConditionOutcome,
@@ -27,8 +29,6 @@ from gateway.metadata.errors import CommitPreconditionFailed, PreconditionFailed
 from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.metadata.transactions.blob_groups import group_owner_of_copy
-from gateway.objects.errors import BlobDamaged
-from gateway.objects.manifest import body_blobs
 from gateway.operation import (
     Operation,
     ResourceKind,

@@ -1,6 +1,6 @@
 """Handles the encryption of objects in requests: settings, data keys and response headers.
 
-The rules are in `gateway.domain.encryption` and the ciphers in `gateway.objects.encrypted`.
+The rules are in `gateway.domain.encryption` and the ciphers in `gateway.blobs.content.encrypted`.
 """
 
 import base64
@@ -8,6 +8,7 @@ import hmac
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from gateway.blobs.content.encrypted import BlobCipher
 from gateway.context import Context, KeyServices
 from gateway.domain.encryption import (
     AES256,
@@ -44,7 +45,6 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
-from gateway.objects.encrypted import BlobCipher
 from gateway.operations.objects.headers import Headers
 from gateway.s3.message import S3Request
 

@@ -2,14 +2,14 @@
 
 import msgspec
 
+from gateway.blobs.content.compressed import decompress_frame
+from gateway.blobs.content.manifest import client_visible_parts
+from gateway.blobs.errors import BlobDamaged, BlobUnavailable
 from gateway.context import Context
 from gateway.domain.conditions import ConditionOutcome, ReadConditions, evaluate_read
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import PreconditionFailed
 from gateway.metadata.records import Checksum, ObjectRecord, PartRef
-from gateway.objects.content.compressed import decompress_frame
-from gateway.objects.errors import BlobDamaged, BlobUnavailable
-from gateway.objects.manifest import client_visible_parts
 from gateway.operation import Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.objects.encryption import (
     RequestedEncryption,

@@ -5,15 +5,15 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
+from gateway.blobs.content.body_staging import stage_body
+from gateway.blobs.content.encrypted import BlobCipher
+from gateway.blobs.read.range_reads import BlobRange
+from gateway.blobs.read.reader import BlobStream
+from gateway.blobs.store import ObjectStore
+from gateway.blobs.write.bodies import StreamBody
+from gateway.blobs.write.hashing import hash_in_memory_body
+from gateway.blobs.write.staging import MEMORY_SIZE_BYTES_MAX
 from gateway.metadata import keys
-from gateway.objects.bodies import StreamBody
-from gateway.objects.content.body_staging import stage_body
-from gateway.objects.encrypted import BlobCipher
-from gateway.objects.hashing import hash_in_memory_body
-from gateway.objects.range_reads import BlobRange
-from gateway.objects.reader import BlobStream
-from gateway.objects.staging import MEMORY_SIZE_BYTES_MAX
-from gateway.objects.store import ObjectStore
 from gateway.s3.checksums import Digests
 from gateway.s3.payload import Payload
 

@@ -6,12 +6,12 @@ from typing import Final
 from urllib.parse import quote, urlencode, urlsplit
 
 from gateway.authorization import ANONYMOUS, EXPECTED_OWNER_HEADER, PUT_OBJECT, attach_authorizer
+from gateway.blobs.content.body_staging import stage_body
 from gateway.caller_identity import look_up_identity
 from gateway.context import Context
 from gateway.domain.tags import OBJECT_TAGS_MAX, Tags, check_tags
 from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.records import ObjectRecord
-from gateway.objects.content.body_staging import stage_body
 from gateway.operation import (
     Operation,
     ResourceKind,

@@ -6,6 +6,8 @@ from typing import Final
 
 import msgspec
 
+from gateway.blobs.content.body_staging import StagedBody, stage_body
+from gateway.blobs.write.commit import commit_blob
 from gateway.context import Context
 from gateway.domain.conditions import WriteConditions
 from gateway.domain.encryption import EncryptionError
@@ -25,8 +27,6 @@ from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.record_authorization import check_object_access
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.objects.commit import commit_blob
-from gateway.objects.content.body_staging import StagedBody, stage_body
 from gateway.operation import (
     build_event_cause,
     get_principal,

@@ -4,17 +4,17 @@ from collections.abc import AsyncIterator, Callable
 from functools import partial
 from itertools import islice
 
+from gateway.blobs.content.compressed import decompress_frame
+from gateway.blobs.content.encrypted import BlobCipher
+from gateway.blobs.content.manifest import parts_of
+from gateway.blobs.read.range_reads import BlobRange
+from gateway.blobs.read.reader import BlobStream
+from gateway.blobs.write.hashing import INLINE_SIZE_BYTES_MAX
 from gateway.context import Context
 from gateway.domain.storage.frames import FrameLayout
 from gateway.domain.storage.ranges import overlapping_parts
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import ObjectRecord, PartRef
-from gateway.objects.content.compressed import decompress_frame
-from gateway.objects.encrypted import BlobCipher
-from gateway.objects.hashing import INLINE_SIZE_BYTES_MAX
-from gateway.objects.manifest import parts_of
-from gateway.objects.range_reads import BlobRange
-from gateway.objects.reader import BlobStream
 from gateway.s3.message import ResponseStream, Throttle
 
 PARTS_IN_MEMORY_MAX = 128

@@ -1,14 +1,14 @@
 """Writes objects that the store itself creates, such as logs and reports."""
 
+from gateway.blobs.content.body_staging import stage_body
+from gateway.blobs.read.reader import BlobStream
+from gateway.blobs.write.bodies import StreamBody
 from gateway.context import Context
 from gateway.domain import requesters
 from gateway.domain.encryption import EncryptionSpec
 from gateway.domain.notifications import SERVICE_PRINCIPAL, EventCause
 from gateway.domain.object_lock import UNLOCKED
 from gateway.metadata.entries import BucketEntry
-from gateway.objects.bodies import StreamBody
-from gateway.objects.content.body_staging import stage_body
-from gateway.objects.reader import BlobStream
 from gateway.operations.acl_grants import ObjectOwnership
 from gateway.operations.objects.encryption import (
     ObjectEncryptionKey,

@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+from gateway.blobs.content.manifest import layout_of
 from gateway.domain.storage_classes import has_too_few_data_shards
 from gateway.metadata import keys
 from gateway.metadata.errors import (
@@ -38,7 +39,6 @@ from gateway.metadata.rewind.rules import WRITING_ACTIONS, RestoreAction
 from gateway.metadata.snapshots import MetadataRebuiltRecord
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.blob_groups import blobs_of
-from gateway.objects.manifest import layout_of
 from ops.keeper.batches import chunks, run_concurrently
 from ops.keeper.bucket_history.rewind_walk import RewindWalk
 from ops.keeper.tolerant_reads import try_decode

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from functools import partial
 from typing import Final
 
+from gateway.blobs.errors import ObjectsError
 from gateway.context import Context
 from gateway.domain.bucket_inventory import InventoryRule, next_report_due_ms
 from gateway.domain.encryption import EncryptionError
@@ -18,7 +19,6 @@ from gateway.metadata.buckets.inventories import (
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import MetadataError, NoSuchBucket
 from gateway.metadata.records import BucketRecord, RecordError, decode
-from gateway.objects.errors import ObjectsError
 from gateway.s3.errors import S3Error
 from ops.keeper.buckets.inventory_report import InventoryReportWriter, ReportTakenOver
 from ops.keeper.buckets.lifecycle import lifecycle_day_seconds

@@ -9,6 +9,7 @@ import logging
 from collections.abc import AsyncIterator, Sequence
 from typing import NamedTuple
 
+from gateway.blobs.errors import ObjectsError
 from gateway.domain.notifications import SERVICE_PRINCIPAL, EventCause
 from gateway.domain.storage_classes import StorageClassHasNoScheme
 from gateway.domain.transitions import current_transition_target, noncurrent_transition_target
@@ -16,7 +17,6 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.replication import is_unreplicated
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.objects.event_queue import TRANSITION_EVENT, queue_event
-from gateway.objects.errors import ObjectsError
 from ops.keeper.buckets import lifecycle_due
 from ops.keeper.buckets.lifecycle_pass import (
     LifecycleContext,

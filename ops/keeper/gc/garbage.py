@@ -22,14 +22,14 @@ from typing import NamedTuple
 
 import msgspec
 
+from gateway.blobs.content.manifest import decode_parts
+from gateway.blobs.errors import ObjectsError
+from gateway.blobs.store import ObjectStore
 from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.multipart.uploads import delete_part_records, remaining_parts
 from gateway.metadata.records import BlobRef, GarbageRecord, RecordError, decode
 from gateway.metadata.transactions.blob_groups import claim_queued, confirm_garbage_claims
-from gateway.objects.errors import ObjectsError
-from gateway.objects.manifest import decode_parts
-from gateway.objects.store import ObjectStore
 from ops.keeper.batches import BATCH_TXNS, chunks, commit_all, commit_batch, run_concurrently
 from ops.keeper.framework.share import ALL_RANGES, Share
 from ops.keeper.gc.garbage_counts import GarbageCounts

@@ -7,7 +7,7 @@ touch a blob's shards, so the blob is in use again as soon as a record refers to
 import logging
 from collections.abc import Callable, Mapping
 
-from gateway.objects.store import ObjectStore
+from gateway.blobs.store import ObjectStore
 from ops.keeper.gc.orphan_findings import OrphanFindings
 from ops.keeper.gc.orphan_ledger import (
     SweepState,

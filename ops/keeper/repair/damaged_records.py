@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from gateway.blobs.errors import ObjectsError
+from gateway.blobs.store import ObjectStore
 from gateway.metadata import keys
 from gateway.metadata.records import (
     AccessKeyRecord,
@@ -28,8 +30,6 @@ from gateway.metadata.records import (
 )
 from gateway.metadata.snapshots import SnapshotPart, decode_changes
 from gateway.metadata.unreadable import with_version_order
-from gateway.objects.errors import ObjectsError
-from gateway.objects.store import ObjectStore
 from ops.keeper.job_status import DamagedRecordsStatus
 from ops.keeper.repair.record_proof import is_proven_original
 from ops.keeper.tolerant_reads import try_decode

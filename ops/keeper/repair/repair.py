@@ -15,7 +15,7 @@ from dataclasses import asdict
 
 import msgspec
 
-from gateway.objects.store import ObjectStore
+from gateway.blobs.store import ObjectStore
 from ops.keeper.framework.roster import (
     KeeperReport,
     KeeperRoster,

@@ -12,6 +12,11 @@ from functools import partial
 
 import msgspec
 
+from gateway.blobs.content.manifest import blob_layouts, encode_parts, parts_of
+from gateway.blobs.store import ObjectStore
+from gateway.blobs.write.bodies import StreamBody
+from gateway.blobs.write.hashing import NoHashing
+from gateway.blobs.write.staging import StagedBlob
 from gateway.domain.storage.write_plan import without_retired_class
 from gateway.domain.storage_classes import (
     RecordedScheme,
@@ -29,11 +34,6 @@ from gateway.metadata.transactions.blob_groups import (
 )
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.metadata.transactions.write_windows import is_window_compare
-from gateway.objects.bodies import StreamBody
-from gateway.objects.hashing import NoHashing
-from gateway.objects.manifest import blob_layouts, encode_parts, parts_of
-from gateway.objects.staging import StagedBlob
-from gateway.objects.store import ObjectStore
 from placement.errors import LeaseNotFound, MetastoreUnavailable, OutcomeUnknown
 from placement.ids import GroupId
 from placement.metastore.interface import (

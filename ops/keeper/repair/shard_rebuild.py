@@ -5,9 +5,9 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
 import msgspec
 
+from gateway.blobs.write.staging import geometry_of
 from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, StripeGeometry
 from gateway.metadata.records import BlobRef
-from gateway.objects.staging import geometry_of
 from placement.buffer import Buffer
 from placement.codec import checksum_bytes, codec_for
 from placement.fragment_binding import matches_checksum, shard_checksum_seed, stripe_checksum_seed

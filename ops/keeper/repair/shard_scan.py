@@ -7,6 +7,9 @@ from typing import NamedTuple
 
 import msgspec
 
+from gateway.blobs.content.manifest import parts_of
+from gateway.blobs.errors import ObjectsError
+from gateway.blobs.store import ObjectStore
 from gateway.metadata import keys
 from gateway.metadata.records import (
     BlobRef,
@@ -17,9 +20,6 @@ from gateway.metadata.records import (
     UploadRecord,
 )
 from gateway.metadata.snapshots import SnapshotPart
-from gateway.objects.errors import ObjectsError
-from gateway.objects.manifest import parts_of
-from gateway.objects.store import ObjectStore
 from ops.keeper.batches import chunks
 from ops.keeper.repair.loss_tolerance import loss_tolerance
 from ops.keeper.tolerant_reads import try_decode

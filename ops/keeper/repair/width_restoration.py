@@ -8,10 +8,10 @@ import logging
 
 import msgspec
 
+from gateway.blobs.errors import NotEnoughDrives, ObjectsError
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import ObjectRecord, RecordError, decode
-from gateway.objects.errors import NotEnoughDrives, ObjectsError
 from ops.keeper.job_status import ReencodingStatus
 from ops.keeper.repair.scheme_change import ObjectReencoder
 from placement.metastore.interface import (

@@ -18,6 +18,7 @@ from typing import Final
 
 import msgspec
 
+from gateway.blobs.errors import BlobDamaged, BlobUnavailable, ObjectsError
 from gateway.context import Context
 from gateway.domain.encryption import EncryptionError
 from gateway.domain.notifications import SERVICE_PRINCIPAL, EventCause
@@ -38,7 +39,6 @@ from gateway.metadata.objects.event_queue import FailedReplication, queue_event
 from gateway.metadata.records import RecordError, encode
 from gateway.metadata.settings.remotes import RemoteRecord
 from gateway.metadata.unreadable import require_readable
-from gateway.objects.errors import BlobDamaged, BlobUnavailable, ObjectsError
 from gateway.s3.errors import S3Error
 from gateway.s3.signing import SigningCredentials
 from ops.keeper.job_status import ReplicationCounts, ReplicationJobStatus

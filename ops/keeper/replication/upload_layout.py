@@ -6,9 +6,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from gateway.blobs.content.manifest import parts_of
 from gateway.context import Context
 from gateway.metadata.records import Checksum, ObjectRecord
-from gateway.objects.manifest import parts_of
 from gateway.operations.objects.copy_digests import hash_stream
 from gateway.operations.objects.encryption import data_key_for_copy_source
 from gateway.operations.objects.ranges import stream_range

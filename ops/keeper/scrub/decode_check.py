@@ -4,9 +4,9 @@ import hashlib
 from collections.abc import Mapping, Sequence
 from enum import Enum
 
+from gateway.blobs.write.staging import geometry_of
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRecord, RecordError, decode
-from gateway.objects.staging import geometry_of
 from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.repair.shard_rebuild import RebuildSource, verified_fragments
 from ops.keeper.repair.shard_scan import locate_blobs

@@ -6,8 +6,8 @@ import math
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 
+from gateway.blobs.topology import Topology
 from gateway.metadata.slow_hardware import SlowHardwareRecord, build_slow_hardware_write
-from gateway.objects.topology import Topology
 from ops.keeper.speeds.rules import (
     DRIVE_LIMITS,
     NODE_LIMITS,

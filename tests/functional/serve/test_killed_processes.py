@@ -60,7 +60,7 @@ def test_writes_resume_without_waiting_for_a_backoff_or_a_poll(directory: Path) 
     """Otherwise some workers would return 503 for seconds while others already serve."""
     never = {
         "placement.rpc.client._BACKOFF_SECONDS_MIN": 3600.0,
-        "gateway.objects.drives.health.POLL_SECONDS": 3600.0,
+        "gateway.blobs.drives.health.POLL_SECONDS": 3600.0,
     }
     with served(directory, ("--workers", "1"), constants=never) as store:
         s3 = store.client()

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+import gateway.blobs.write.commit
 import gateway.domain.storage.garbage_backlog
 import gateway.metadata.identities.accounts
 import gateway.metadata.multipart.upload_commits
@@ -19,10 +20,11 @@ import gateway.metadata.objects.versions
 import gateway.metadata.store
 import gateway.metadata.transactions.blob_groups
 import gateway.metadata.transactions.retry
-import gateway.objects.commit
 import ops.keeper.blob_usage
 import ops.keeper.gc.garbage
 import ops.keeper.gc.orphan_search
+from gateway.blobs.store import ObjectStore
+from gateway.blobs.topology import Topology
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import Buckets
 from gateway.metadata.entries import BucketEntry
@@ -31,8 +33,6 @@ from gateway.metadata.objects.commits import Commits
 from gateway.metadata.records import ObjectRecord, decode, encode
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.retry import Transactions, TxnOutcome
-from gateway.objects.store import ObjectStore
-from gateway.objects.topology import Topology
 from ops.keeper.framework.steps import JobSteps
 from ops.keeper.gc.orphan_candidates import OrphanPrefilter
 from ops.keeper.gc.write_windows import WriteWindowTracker
@@ -287,7 +287,7 @@ def metadata_fork_is_ignored(world: World) -> None:
 @mutation("after an unknown outcome a gateway deletes no shard", "lost responses")
 def shards_are_discarded_after_unknown_outcomes(world: World) -> None:
     """Delete the shards of a write that may have been committed."""
-    gateway.objects.commit.OutcomeUnknown = NeverRaised
+    gateway.blobs.write.commit.OutcomeUnknown = NeverRaised
     gateway.metadata.transactions.retry.UNKNOWN_OUTCOME_ATTEMPTS_MAX = 2
 
 

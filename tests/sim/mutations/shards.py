@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
-import gateway.objects.local_small_reads
-import gateway.objects.reader
-import gateway.objects.store
+import gateway.blobs.read.local_small_reads
+import gateway.blobs.read.reader
+import gateway.blobs.store
 import gateway.operations.objects.get_object
 import ops.keeper.gc.garbage
 import ops.keeper.repair.absent_drives
@@ -21,13 +21,13 @@ import ops.keeper.repair.width_restoration
 import placement.map_changes
 import storage_node.drive.committer
 import storage_node.drive.reader
+from gateway.blobs.drives.damage_marks import DamageMarks
+from gateway.blobs.read.shard_presence import _ShardSearch
+from gateway.blobs.store import ObjectStore
+from gateway.blobs.topology import Topology
 from gateway.metadata import keys
 from gateway.metadata.objects.commits import Commits
 from gateway.metadata.objects.read_leases import LongReadTracker
-from gateway.objects.drives.damage_marks import DamageMarks
-from gateway.objects.shard_presence import _ShardSearch
-from gateway.objects.store import ObjectStore
-from gateway.objects.topology import Topology
 from ops.keeper.blob_usage import BlobUsage
 from ops.keeper.gc.garbage import GarbageCollector
 from ops.keeper.gc.orphan_search import OrphanSearch
@@ -56,7 +56,7 @@ from tests.sim.world import World
 @mutation("shards are on stable storage before the commit", "fair")
 def commit_before_the_quorum(world: World) -> None:
     """Acknowledge a small write while its shards are still in flight."""
-    put_small = gateway.objects.store.store_small_blob_shards
+    put_small = gateway.blobs.store.store_small_blob_shards
     under_way: list[Any] = []
 
     async def hurried(staged: Any, *rest: Any) -> set[int]:
@@ -64,7 +64,7 @@ def commit_before_the_quorum(world: World) -> None:
         staged.stored = dict(enumerate(staged.plan.targets))
         return set(staged.stored)
 
-    gateway.objects.store.store_small_blob_shards = hurried
+    gateway.blobs.store.store_small_blob_shards = hurried
 
 
 @mutation("no flush is skipped", "power")
@@ -100,8 +100,8 @@ def delete_before_a_move_is_verified(world: World) -> None:
 @mutation("bytes are checked end to end", "power")
 def checksums_are_not_verified(world: World) -> None:
     """Make readers accept fragments without verifying their checksums."""
-    gateway.objects.reader.has_valid_checksums = lambda geometry, step, run, place: True
-    gateway.objects.local_small_reads.verify_fragment = lambda stored: memoryview(stored)[
+    gateway.blobs.read.reader.has_valid_checksums = lambda geometry, step, run, place: True
+    gateway.blobs.read.local_small_reads.verify_fragment = lambda stored: memoryview(stored)[
         CHECKSUM_SIZE_BYTES:
     ]
 
@@ -254,7 +254,7 @@ def deletes_ignore_the_map(world: World) -> None:
 @mutation("a write needs at least k + 1 shards", "offline drives")
 def too_few_shards_suffice(world: World) -> None:
     """Acknowledge a write with one shard fewer than a read needs."""
-    plan_type = gateway.objects.store.WritePlan
+    plan_type = gateway.blobs.store.WritePlan
     plan_type.min_shards = property(lambda self: max(self.scheme.k - 1, 1))
 
 
@@ -263,7 +263,7 @@ def too_few_shards_suffice(world: World) -> None:
 )
 def commits_ignore_the_marks(world: World) -> None:
     """Commit even if the damage mark has been removed since the write created it."""
-    gateway.objects.store.key_exists_condition = always
+    gateway.blobs.store.key_exists_condition = always
 
 
 @mutation(

@@ -3,8 +3,8 @@
 # Mutations replace attributes of modules and classes, which mypy rejects.
 # mypy: disable-error-code="attr-defined,assignment,misc,method-assign,arg-type"
 
-from gateway.objects import store, topology
-from gateway.objects.drives import write_plans
+from gateway.blobs import store, topology
+from gateway.blobs.drives import write_plans
 from ops.keeper.repair import placement_view
 from ops.keeper.repair.scan_job import ShardScan
 from ops.keeper.speeds import monitor

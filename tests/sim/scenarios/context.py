@@ -12,11 +12,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 from unittest import mock
 
+from gateway.blobs.topology import Topology
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, encode
 from gateway.metadata.snapshots import MetadataRebuiltRecord
 from gateway.metadata.store import Metadata
-from gateway.objects.topology import Topology
 from placement.cluster_map import MapDrive
 from placement.ids import BlobId, DriveId
 from placement.map_changes import drain, remove

@@ -1,6 +1,6 @@
 """Scenarios: nodes and drives that stay far slower than their peers."""
 
-from gateway.objects.topology import Topology
+from gateway.blobs.topology import Topology
 from placement.ids import BlobId
 from storage_node.rpc.wire import NodeVerb
 from tests.sim.model import InvariantViolation

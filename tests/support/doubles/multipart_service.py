@@ -8,6 +8,8 @@ from typing import TypeVar
 import pytest
 from lxml import etree
 
+from gateway.blobs.store import ObjectStore
+from gateway.blobs.topology import Topology
 from gateway.context import Context
 from gateway.domain import multipart as rules
 from gateway.metadata import keys
@@ -19,8 +21,6 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
-from gateway.objects.store import ObjectStore
-from gateway.objects.topology import Topology
 from gateway.operation import Operation
 from gateway.operations.registry import OPERATIONS
 from gateway.s3.errors import S3Error

@@ -5,14 +5,14 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from gateway.blobs.errors import (
+    WriteQuorumMissed,
+)
+from gateway.blobs.store import ObjectStore
+from gateway.blobs.topology import Topology
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, encode
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.objects.errors import (
-    WriteQuorumMissed,
-)
-from gateway.objects.store import ObjectStore
-from gateway.objects.topology import Topology
 from gateway.s3.checksums import ChecksumAlgorithm, Digests
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import DriveId, Epoch, Slot

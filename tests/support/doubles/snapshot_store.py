@@ -6,6 +6,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from gateway.blobs.store import ObjectStore
+from gateway.blobs.topology import Topology
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, decode, encode
 from gateway.metadata.snapshots import (
@@ -13,8 +15,6 @@ from gateway.metadata.snapshots import (
     SnapshotState,
     is_included_in_snapshot,
 )
-from gateway.objects.store import ObjectStore
-from gateway.objects.topology import Topology
 from ops.keeper import metadata_snapshots as duty
 from ops.keeper.metadata_snapshots import SnapshotWriter
 from ops.rebuild.restore import RebuildIdentity, RebuildResult, mark_rebuild_started, restore

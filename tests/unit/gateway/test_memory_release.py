@@ -16,9 +16,9 @@ import pytest
 
 from gateway.app import Gateway
 from gateway.authorization import RequestAuthorizer
+from gateway.blobs.read.reader import BlobReader
 from gateway.http.message import HttpRequest
 from gateway.metrics import RequestCounts
-from gateway.objects.reader import BlobReader
 from gateway.operations import keepalive_responses
 from gateway.operations.keepalive_responses import (
     EarlyHeadersCallback,

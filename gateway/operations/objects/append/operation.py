@@ -5,6 +5,12 @@ from functools import partial
 
 import msgspec
 
+from gateway.blobs.content.body_staging import StagedBody, stage_body
+from gateway.blobs.content.encrypted import SALT_SIZE_BYTES, BlobCipher
+from gateway.blobs.content.manifest import encode_parts, parts_of
+from gateway.blobs.write.bodies import JoinedBody, StreamBody
+from gateway.blobs.write.commit import commit_blob
+from gateway.blobs.write.hashing import SuffixHashing
 from gateway.context import Context
 from gateway.domain.storage.write_plan import choose_append_scheme
 from gateway.domain.storage_classes import scheme_from_record
@@ -16,12 +22,6 @@ from gateway.metadata.objects.read_leases import ending_read
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef
 from gateway.metadata.transactions.blob_groups import group_unclaimed_compare
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.objects.bodies import JoinedBody, StreamBody
-from gateway.objects.commit import commit_blob
-from gateway.objects.content.body_staging import StagedBody, stage_body
-from gateway.objects.encrypted import SALT_SIZE_BYTES, BlobCipher
-from gateway.objects.hashing import SuffixHashing
-from gateway.objects.manifest import encode_parts, parts_of
 from gateway.operation import Operation, ResourceKind, RouteMatch
 from gateway.operations.objects.append import rules
 from gateway.operations.objects.headers import parse_write_conditions

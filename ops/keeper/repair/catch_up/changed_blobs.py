@@ -3,11 +3,11 @@
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
+from gateway.blobs.errors import ObjectsError
+from gateway.blobs.store import ObjectStore
 from gateway.metadata import keys
 from gateway.metadata.records import ObjectRecord, PartRecord, Record, RecordError, UploadRecord
 from gateway.metadata.snapshots import SnapshotPart
-from gateway.objects.errors import ObjectsError
-from gateway.objects.store import ObjectStore
 from ops.keeper.repair.catch_up.records import ChangedBlob
 from ops.keeper.repair.shard_scan import BLOB_SHARING_PREFIXES, blobs_of
 from ops.keeper.tolerant_reads import try_decode

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from gateway.blobs.store import ObjectStore
 from gateway.metadata.records import BlobRef, encode
-from gateway.objects.store import ObjectStore
 from ops.keeper.repair import damage_marks
 from ops.keeper.repair.blob_repair import BlobRepairs
 from ops.keeper.repair.catch_up import records, rules

@@ -12,10 +12,10 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
+from gateway.blobs.write.staging import geometry_of
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord
 from gateway.metadata.transactions.blob_groups import find_used_groups
-from gateway.objects.staging import geometry_of
 from ops.keeper.batches import chunks
 from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.repair.blob_envelopes import owner_fields

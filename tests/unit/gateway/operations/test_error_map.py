@@ -5,13 +5,13 @@ from typing import Any
 
 import pytest
 
+from gateway.blobs.errors import BlobDamaged, BlobUnavailable, ObjectsError
 from gateway.context import Context
 from gateway.failures import convert_failure_to_s3_error
 from gateway.http.message import HttpRequest
 from gateway.iam.service import IamService
 from gateway.metadata.errors import MetadataError, NoSuchBucket, NoSuchKey
 from gateway.metadata.records import ObjectRecordDamaged
-from gateway.objects.errors import BlobDamaged, BlobUnavailable, ObjectsError
 from gateway.operations.error_map import ERROR_MAP, to_s3_error
 from gateway.s3.errors import ErrorCode, S3Error
 from placement.errors import OutcomeUnknown, PlacementError
@@ -22,7 +22,7 @@ def family(kind: type[Exception]) -> list[type[Exception]]:
     return [kind, *(each for child in kind.__subclasses__() for each in family(child))]
 
 
-ERROR_MODULES = ("gateway.metadata.errors", "gateway.objects.errors", "placement.errors")
+ERROR_MODULES = ("gateway.metadata.errors", "gateway.blobs.errors", "placement.errors")
 
 
 @pytest.mark.parametrize("base", [MetadataError, ObjectsError, PlacementError])

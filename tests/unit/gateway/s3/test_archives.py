@@ -10,8 +10,8 @@ from base64 import b64decode
 
 import pytest
 
-from gateway.objects.bodies import StreamBody
-from gateway.objects.reader import BlobStream
+from gateway.blobs.read.reader import BlobStream
+from gateway.blobs.write.bodies import StreamBody
 from gateway.s3 import archives
 from gateway.s3.decompression import open_decompressed
 from gateway.s3.errors import ErrorCode, S3Error

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from gateway.objects.buffers import WriteBuffers
+from gateway.blobs.write.buffers import WriteBuffers
 from gateway.s3.message import DeclinableBuffers
 from gateway.s3.payload import BytesBody
 from gateway.tenants.pacing import PacedBody, PacedStream, WholeBodyStream

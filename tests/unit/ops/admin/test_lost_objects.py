@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from gateway.blobs.content.manifest import encode_parts
+from gateway.blobs.errors import BlobUnavailable
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, BucketRecord, ObjectRecord, PartRef, decode, encode
-from gateway.objects.errors import BlobUnavailable
-from gateway.objects.manifest import encode_parts
 from ops.admin import lost_objects
 from ops.admin.errors import AdminError
 from ops.admin.lost_objects import LostObject, LostObjectFinder

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
+from gateway.blobs.content.manifest import encode_parts
+from gateway.blobs.errors import BlobUnavailable
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef, encode
-from gateway.objects.errors import BlobUnavailable
-from gateway.objects.manifest import encode_parts
 from ops.admin import object_locate
 from ops.admin.errors import AdminError
 from ops.admin.object_locate import LocatedBlob, ShardLocator

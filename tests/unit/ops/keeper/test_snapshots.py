@@ -6,6 +6,8 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
+from gateway.blobs.store import ObjectStore
+from gateway.blobs.topology import Topology
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.snapshots import (
@@ -16,8 +18,6 @@ from gateway.metadata.snapshots import (
     decode_changes,
     encode_changes,
 )
-from gateway.objects.store import ObjectStore
-from gateway.objects.topology import Topology
 from ops.admin.status_details import snapshot_text
 from ops.config.environment import SNAPSHOT_SECONDS
 from ops.errors import OperationFailed

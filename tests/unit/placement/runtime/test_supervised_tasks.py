@@ -80,7 +80,7 @@ async def test_metadata_follower_survives_an_unexpected_error() -> None:
 async def test_drive_polling_resumes_after_an_unexpected_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("gateway.objects.drives.health.POLL_SECONDS", 0.01)
+    monkeypatch.setattr("gateway.blobs.drives.health.POLL_SECONDS", 0.01)
     async with running(one_node(tmp_path)) as f:
         fault, poll = Faulty(), f.topology.health.poll_due_nodes
 

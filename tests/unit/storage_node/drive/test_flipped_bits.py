@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 import msgspec
 import pytest
 
+from gateway.blobs.store import ObjectStore
+from gateway.blobs.topology import Topology
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, CurrentMapEpochRecord, ObjectRecord, encode
-from gateway.objects.store import ObjectStore
-from gateway.objects.topology import Topology
 from gateway.s3.checksums import Digests
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.shard_scan import locate_blobs

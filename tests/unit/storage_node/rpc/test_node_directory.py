@@ -6,9 +6,9 @@ import ssl
 import msgspec
 import pytest
 
+from gateway.blobs.topology import Topology
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, encode
-from gateway.objects.topology import Topology
 from ops.store.clients import node_client_factory
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import PeerUnavailable
@@ -155,7 +155,7 @@ async def test_unregistered_node_is_unreachable() -> None:
 async def test_a_node_that_hangs_does_not_hold_up_the_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("gateway.objects.drives.health.POLL_TIMEOUT_SECONDS", 0.2)
+    monkeypatch.setattr("gateway.blobs.drives.health.POLL_TIMEOUT_SECONDS", 0.2)
     rig = await Rig().open()
 
     async def hangs() -> tuple[()]:
@@ -173,7 +173,7 @@ async def test_a_node_that_hangs_does_not_hold_up_the_others(
 async def test_a_reconnected_node_is_used_before_the_next_poll(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("gateway.objects.drives.health.pause_until_tick", lambda *_: 3600)
+    monkeypatch.setattr("gateway.blobs.drives.health.pause_until_tick", lambda *_: 3600)
     rig = await Rig().open()
     rig.topology.health.record_unreachable("n2")
     rig.topology.health.record_connected("n2")

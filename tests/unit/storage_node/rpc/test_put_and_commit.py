@@ -7,14 +7,14 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from gateway.blobs.store import ObjectStore
+from gateway.blobs.topology import Topology
+from gateway.blobs.write.commit import commit_blob
 from gateway.metadata import keys
 from gateway.metadata.errors import PreconditionFailed
 from gateway.metadata.records import BlobRef, CurrentMapEpochRecord, ObjectRecord, encode
 from gateway.metadata.transactions.retry import Transactions, TxnOutcome
 from gateway.metadata.transactions.stored_blob import ShardsNotStored, StoredBlob
-from gateway.objects.commit import commit_blob
-from gateway.objects.store import ObjectStore
-from gateway.objects.topology import Topology
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import DuplicateKey, OutcomeUnknown
 from placement.ids import BlobId, DriveId, Epoch, Slot

@@ -6,6 +6,8 @@ from collections.abc import AsyncIterator, Sequence
 import msgspec
 import pytest
 
+from gateway.blobs.errors import NotEnoughDrives
+from gateway.blobs.read.reader import BlobStream
 from gateway.metadata import keys
 from gateway.metadata.objects.read_leases import (
     LEASE_SECONDS,
@@ -17,8 +19,6 @@ from gateway.metadata.objects.read_leases import (
     ending_read,
 )
 from gateway.metadata.transactions.blob_groups import queue_garbage_put
-from gateway.objects.errors import NotEnoughDrives
-from gateway.objects.reader import BlobStream
 from gateway.s3.message import ResponseStream
 from ops.keeper.gc.garbage import GRACE_SECONDS
 from placement.buffer import Buffer

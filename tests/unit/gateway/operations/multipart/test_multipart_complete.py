@@ -8,6 +8,8 @@ from functools import partial
 
 import pytest
 
+from gateway.blobs.content.manifest import parts_of
+from gateway.blobs.errors import NotEnoughDrives
 from gateway.domain import multipart as rules
 from gateway.metadata import keys
 from gateway.metadata.errors import NoSuchKey, PreconditionFailed
@@ -18,8 +20,6 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.objects.errors import NotEnoughDrives
-from gateway.objects.manifest import parts_of
 from gateway.s3.checksums import ChecksumAlgorithm, compute_checksum
 from gateway.s3.errors import ErrorCode
 from placement.errors import OutcomeUnknown

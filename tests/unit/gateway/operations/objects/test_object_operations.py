@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 from lxml import etree
 
+from gateway.blobs.content.manifest import encode_parts
+from gateway.blobs.errors import BlobDamaged
 from gateway.metadata import keys
 from gateway.metadata.errors import NoSuchBucket, NoSuchKey, PreconditionFailed
 from gateway.metadata.records import (
@@ -18,8 +20,6 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
-from gateway.objects.errors import BlobDamaged
-from gateway.objects.manifest import encode_parts
 from gateway.operations.objects import copy_object
 from gateway.s3.errors import ErrorCode, S3Error
 from placement.ids import GroupId

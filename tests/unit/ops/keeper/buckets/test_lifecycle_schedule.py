@@ -8,12 +8,12 @@ from typing import Any
 import msgspec
 import pytest
 
+from gateway.blobs.errors import ObjectsError
 from gateway.domain.lifecycle import DAY_MS, LifecycleRule, Transition
 from gateway.metadata import keys
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.metadata.entries import decode_object_entry
 from gateway.metadata.records import encode
-from gateway.objects.errors import ObjectsError
 from ops.keeper.buckets import due_ranges, lifecycle_pass
 from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.buckets.lifecycle_pass import RulePass

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
+from gateway.blobs.errors import BlobUnavailable
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, GarbageRecord, ObjectRecord, decode, encode
-from gateway.objects.errors import BlobUnavailable
 from ops.keeper.repair.shard_scan import locate_blobs
 from placement.cluster_map import DriveState
 from placement.errors import PeerUnavailable

@@ -9,14 +9,14 @@ from typing import Any
 import msgspec
 import pytest
 
+from gateway.blobs.content.manifest import body_blobs, decode_parts, parts_of
+from gateway.blobs.write.staging import StagedBlob
 from gateway.domain.lifecycle import LifecycleRule, Transition
 from gateway.domain.versions import format_version_id
 from gateway.metadata import keys
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.metadata.records import BucketRecord, ObjectRecord, decode
 from gateway.metadata.transactions.blob_groups import claim
-from gateway.objects.manifest import body_blobs, decode_parts, parts_of
-from gateway.objects.staging import StagedBlob
 from ops.config.environment import LIFECYCLE_DAY_SECONDS
 from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.repair import scheme_change

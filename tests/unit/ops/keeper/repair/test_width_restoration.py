@@ -9,9 +9,9 @@ from typing import cast
 import msgspec
 import pytest
 
+from gateway.blobs.errors import BlobDamaged, NotEnoughDrives, ObjectsError
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, BucketRecord
-from gateway.objects.errors import BlobDamaged, NotEnoughDrives, ObjectsError
 from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.repair import width_restoration
 from ops.keeper.repair.scheme_change import ObjectReencoder

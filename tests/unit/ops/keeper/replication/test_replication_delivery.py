@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from gateway.blobs.errors import BlobDamaged
 from gateway.domain.notifications import NotificationRule, destination_arn
 from gateway.domain.replication import REPLICA_HEADER, ReplicationRule
 from gateway.domain.versions import format_version_id
@@ -16,7 +17,6 @@ from gateway.metadata.buckets.notifications import pack_notifications
 from gateway.metadata.buckets.replication import ReplicationTask
 from gateway.metadata.objects.event_queue import EventRecord
 from gateway.metadata.records import BucketRecord, EncryptionEnvelope, decode, encode
-from gateway.objects.errors import BlobDamaged
 from gateway.operations.objects.lock_headers import LOCK_MODE_HEADER, RETAIN_UNTIL_HEADER
 from ops.keeper.replication import replicator as replication
 from ops.keeper.replication.replicator import REJECTED_RETRY_SECONDS

@@ -1,0 +1,1 @@
+"""What blobs contain: compressed data, encrypted data and part tables."""

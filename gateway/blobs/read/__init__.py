@@ -1,0 +1,1 @@
+"""Reads and verifies the shards of blobs."""

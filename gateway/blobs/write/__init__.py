@@ -1,0 +1,1 @@
+"""Receives blobs, stores their shards, and commits them."""

@@ -1,1 +1,0 @@
-"""Turns the bodies that clients send into the content of blobs."""
