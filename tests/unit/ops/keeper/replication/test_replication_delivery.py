@@ -284,7 +284,7 @@ async def test_many_stuck_versions_do_not_block_others() -> None:
     harness.far.failing = set(stuck)
     for name in names:
         await harness.put(name)
-    for _ in stuck:
+    for _ in range(8):
         await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert sorted(key for _, key in harness.far.methods_and_keys()) == others
     harness.far.failing.clear()

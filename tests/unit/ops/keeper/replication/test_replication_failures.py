@@ -106,7 +106,7 @@ async def test_many_stuck_versions_are_dropped_when_no_rule_matches_them() -> No
     harness.far.failing = set(names)
     for name in names:
         await harness.put(name)
-    for _ in names:
+    for _ in range(8):
         await harness.later(BACKOFF_RANGE_SECONDS[1])
     await harness.configure(None)
     await harness.later(BACKOFF_RANGE_SECONDS[1])
