@@ -40,6 +40,7 @@
     h/aside/<blob 16>               when an orphan was quarantined
     h/lifecycle                     progress of applying lifecycle rules (…/transitions: of those)
     h/lifecycle/due/<e|t>[<bucket 8>]  when key ranges are due for expirations or transitions
+    h/moved/<group 16><target>      the re-encoded copy of a blob group that others still use
     h/usage                         a revision at which the published usage of buckets was correct
     h/existing/<bucket 8><0xfe><id 8>  progress of queueing existing versions for a destination
     h/report/<bucket 8><id>         progress of a configuration's latest S3 Inventory report
@@ -131,6 +132,7 @@ LIFECYCLE = b"h/lifecycle"
 TRANSITION_POSITION = LIFECYCLE + b"/transitions"
 EXPIRATION_SCHEDULE = LIFECYCLE + b"/due/e"
 TRANSITION_SCHEDULE = LIFECYCLE + b"/due/t"
+MOVED_GROUPS = b"h/moved/"
 USAGE_CHECKPOINT = b"h/usage"
 BACKFILLS = b"h/existing/"
 INVENTORY_REPORTS = b"h/report/"

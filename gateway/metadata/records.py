@@ -1,7 +1,7 @@
 """Stored metadata records: a version byte followed by a MessagePack array.
 
 Within a version, fields may only be appended, with defaults. Any other change needs a new version
-and a migration in `_decoders`. The fixtures in tests/golden check that every version stays
+in the record's `VERSIONS`. The fixtures in tests/golden check that every version stays
 readable.
 """
 
@@ -16,28 +16,23 @@ from gateway.domain.imports import ImportMark, public_version_id
 from gateway.domain.storage.ciphertext import plain_size
 from gateway.domain.storage_classes import RecordedScheme
 
-VERSION = 1
-HISTORY_VERSION = 2
-"""The format version of a bucket record with history settings. Its layout equals version 1's.
-
-Releases without bucket history reject it, so they can neither write to the bucket without recording
-the change nor drop the settings.
-"""
-EXTENDED_OBJECT_VERSION = 2
-"""The format version of a compressed or appended object or part. Its layout equals version 1's.
-
-A process of an earlier release may still be running when these features are turned on, for example
-on a removed machine. It rejects such a record, and so cannot return compressed bytes to a client or
-drop the fields that it does not know.
-"""
-_FORMAT_VERSION_PREFIX = bytes([VERSION])
+_VERSION_BYTES = [bytes([version]) for version in range(16)]
+"""The first bytes that are reserved for format versions. Any other is damage."""
 _ABSENT_FIELD = msgspec.Raw()
 
 
 class Record(msgspec.Struct, array_like=True, frozen=True, kw_only=True, gc=False):
     """Base class of all stored records."""
 
-    NEWEST_VERSION: ClassVar[int] = VERSION
+    VERSIONS: ClassVar[tuple[int, ...]] = (1,)
+    """The format versions that this release reads. So far, they all have the same layout."""
+
+    def format_version(self) -> int:
+        """Return the lowest version that shuts out the releases that would misread this record.
+
+        Such a release may still be running, for example on a removed machine.
+        """
+        return 1
 
 
 class BlobRef(Record, frozen=True, kw_only=True):
@@ -110,14 +105,9 @@ def _legal_hold_state(record: "ObjectRecord | UploadRecord") -> bool | None:
 
 
 class ObjectRecord(Record, frozen=True, kw_only=True):
-    """An object version.
+    """An object version. `gateway.metadata.content` interprets the fields that locate its data."""
 
-    A single-part object has `data`. A multipart object has `parts` or, if that list is long, a
-    `manifest` blob that holds it. In an appended object, `parts` may follow those of a manifest
-    (`gateway.metadata.objects.appends`).
-    """
-
-    NEWEST_VERSION = EXTENDED_OBJECT_VERSION
+    VERSIONS = (1, 2)
 
     owner: str  # account id
     group: bytes  # the unit of garbage collection: the blob's or upload's id
@@ -157,6 +147,12 @@ class ObjectRecord(Record, frozen=True, kw_only=True):
     saved_bytes: int = 0  # `size_bytes` minus the size of its blobs before encryption
     is_appended: bool = False  # if so, its parts are not those that a client uploaded
     linked_parts: int = 0  # how many of the last `parts` each have a group of their own
+
+    def format_version(self) -> int:
+        """Readers of version 1 would return compressed bytes, and drop the fields of appends."""
+        if self.compression or self.saved_bytes or self.is_appended:
+            return 2
+        return 2 if self.parts and any(part.compression for part in self.parts) else 1
 
     @property
     def public_version_id(self) -> bytes:
@@ -317,7 +313,7 @@ class BucketHistorySettings(Record, frozen=True, kw_only=True):
 class BucketRecord(Record, frozen=True, kw_only=True):
     """A bucket and its settings. `settings_revision` increases with each change of settings."""
 
-    NEWEST_VERSION = HISTORY_VERSION
+    VERSIONS = (1, 2)
 
     bucket_id: bytes
     owner: str  # account id
@@ -345,8 +341,12 @@ class BucketRecord(Record, frozen=True, kw_only=True):
     inventories: bytes = b""  # see `gateway.metadata.buckets.inventories`
     replication: bytes = b""  # see `gateway.metadata.buckets.replication`
     policy_principals: tuple[PolicyPrincipal, ...] = ()  # the principals in `policy`
-    history: BucketHistorySettings | None = None  # if set, the version is HISTORY_VERSION
+    history: BucketHistorySettings | None = None
     compression: str = ""  # a CompressionMode, or "" for the store's default
+
+    def format_version(self) -> int:
+        """Readers of version 1 would write to the bucket without recording the change."""
+        return 1 if self.history is None else 2
 
     @property
     def has_default_history(self) -> bool:
@@ -450,7 +450,7 @@ class PartRecord(Record, frozen=True, kw_only=True):
     read from a shard's envelope.
     """
 
-    NEWEST_VERSION = EXTENDED_OBJECT_VERSION
+    VERSIONS = (1, 2)
 
     data: BlobRef
     etag: bytes
@@ -465,6 +465,9 @@ class PartRecord(Record, frozen=True, kw_only=True):
     encryption: bytes = b""  # the upload's, for recovery from a shard's envelope
     plain_size_bytes: int = 0  # see PartRef
     compression: BlobCompression | None = None
+
+    def format_version(self) -> int:
+        return 1 if self.compression is None else 2
 
     @property
     def size_bytes(self) -> int:
@@ -518,32 +521,34 @@ class RecordError(ValueError):
     """A stored record is damaged or has an unsupported format version."""
 
 
+class RecordTooNew(RecordError):
+    """A stored record has the format version of a later release."""
+
+
 class ObjectRecordDamaged(RecordError):
     """An object's record cannot be decoded. Overwrite or delete the object."""
 
 
 def encode(record: Record) -> bytes:
     """Encode a record for storage: a version byte, then MessagePack."""
-    if type(record) is ObjectRecord:
-        is_newest = bool(record.compression or record.saved_bytes or record.is_appended)
-        if record.parts and not is_newest:
-            is_newest = any(part.compression for part in record.parts)
-    elif type(record) is UnreadableRecord:
+    if type(record) is UnreadableRecord:
         return record.stored
-    elif type(record) is PartRecord:
-        is_newest = record.compression is not None
-    else:
-        is_newest = type(record) is BucketRecord and record.history is not None
-    prefix = bytes([record.NEWEST_VERSION]) if is_newest else _FORMAT_VERSION_PREFIX
-    return prefix + _encoder.encode(record)
+    return _VERSION_BYTES[record.format_version()] + _encoder.encode(record)
+
+
+def is_too_new(kind: type[Record], data: bytes) -> bool:
+    """Return whether a stored record has a format version of a later release."""
+    return data[:1] in _VERSION_BYTES[max(kind.VERSIONS) + 1 :]
 
 
 def decode(kind: type[R], data: bytes) -> R:
-    """Decode a stored record. Raises RecordError if it is damaged or of a newer version."""
-    if not data or (data[0] != VERSION and data[0] != kind.NEWEST_VERSION):
-        raise RecordError(
-            f"a stored {kind.__name__} is damaged or does not have format version {VERSION}"
-        )
+    """Decode a stored record. Raises RecordTooNew, or RecordError if it is damaged."""
+    if not data or data[0] not in kind.VERSIONS:
+        if is_too_new(kind, data):
+            raise RecordTooNew(
+                f"a stored {kind.__name__} of format version {data[0]} needs a later release"
+            )
+        raise RecordError(f"damaged {kind.__name__}: it has no format version")
     decoder = _decoders.get(kind)
     if decoder is None:
         decoder = _decoders[kind] = msgspec.msgpack.Decoder(kind)
@@ -572,9 +577,7 @@ def _decode_many(
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise RecordError(f"damaged ObjectRecord: {error}") from error
     versions, heads = found[::2], found[1::2]
-    supported = versions.count(VERSION) + versions.count(EXTENDED_OBJECT_VERSION)
+    supported = sum(map(versions.count, ObjectRecord.VERSIONS))
     if supported != len(values) or set(map(type, heads)) - {kind}:
-        raise RecordError(
-            f"a stored ObjectRecord is damaged or does not have format version {VERSION}"
-        )
+        raise RecordError("a stored ObjectRecord is damaged or needs a later release")
     return heads  # type: ignore[return-value]

@@ -25,11 +25,13 @@ from gateway.metadata.records import (
     ObjectRecord,
     ObjectRecordDamaged,
     RecordError,
+    RecordTooNew,
     UnreadableRecord,
     decode,
     decode_listed_objects,
     decode_versions,
     encode,
+    is_too_new,
 )
 from placement.metastore.interface import KeyValue
 
@@ -71,8 +73,10 @@ def _version_id_of(order: int) -> bytes:
 
 
 def require_readable(entry: ObjectEntry) -> None:
-    """Raise ObjectRecordDamaged if the entry is a placeholder for a damaged record."""
+    """Raise ObjectRecordDamaged or RecordTooNew if the entry is a placeholder."""
     if isinstance(entry.record, UnreadableRecord):
+        if is_too_new(ObjectRecord, entry.record.stored):
+            raise RecordTooNew(f"the metadata record of {entry.key!r} needs a later release")
         raise ObjectRecordDamaged(f"the metadata record of {entry.key!r} is damaged")
 
 

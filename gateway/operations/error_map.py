@@ -9,7 +9,7 @@ from gateway.domain.tags import TagError, TooManyTags
 from gateway.kms import interface as kms
 from gateway.metadata import errors as metadata
 from gateway.metadata.keys import unescape
-from gateway.metadata.records import ObjectRecordDamaged, RecordError
+from gateway.metadata.records import ObjectRecordDamaged, RecordError, RecordTooNew
 from gateway.s3.addressing import is_legacy_bucket_name
 from gateway.s3.errors import ErrorCode, S3Error
 from placement import errors as placement
@@ -161,6 +161,10 @@ ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     ObjectRecordDamaged: lambda _: S3Error(
         ErrorCode.INTERNAL_ERROR,
         "The metadata of this object is damaged. Upload the object again, or delete it.",
+    ),
+    RecordTooNew: lambda _: S3Error(
+        ErrorCode.INTERNAL_ERROR,
+        "This metadata needs a later release. If none has ever run here, it is damaged.",
     ),
     RecordError: ErrorCode.INTERNAL_ERROR,
     # Storage and metadata store failures

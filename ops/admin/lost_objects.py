@@ -10,13 +10,25 @@ import binascii
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from gateway.blobs.content.manifest import decode_parts
+from gateway.blobs.content.manifest import read_manifest
 from gateway.blobs.errors import BlobDamaged
 from gateway.domain.versions import format_version_id
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import BUCKET_ID_SIZE_BYTES
+from gateway.metadata.content import (
+    Content,
+    content_of,
+    direct_blobs,
+    require_complete,
+)
 from gateway.metadata.history_format.history_records import NO_OBJECT, PURGED
-from gateway.metadata.records import BlobRef, BucketRecord, ObjectRecord, decode
+from gateway.metadata.records import (
+    BlobRef,
+    BucketRecord,
+    ObjectRecord,
+    ObjectRecordDamaged,
+    decode,
+)
 from gateway.metadata.unreadable import record_or_placeholder
 from ops.admin.errors import invalid_cursor, no_such_bucket
 from ops.keeper.repair.shard_scan import PAGE_RECORDS, LocatedBlob, merge_locations, scan_versions
@@ -130,12 +142,8 @@ class ScannedVersion:
     record: ObjectRecord
 
     @property
-    def direct_blobs(self) -> Iterator[BlobRef]:
-        """The blobs that the record refers to directly, rather than through a manifest."""
-        for ref in (self.record.data, self.record.manifest):
-            if ref is not None:
-                yield ref
-        yield from (part.data for part in self.record.parts)
+    def content(self) -> Content:
+        return content_of(self.record)
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,7 +264,7 @@ def _split_into_batches(bucket: str, kvs: Sequence[KeyValue]) -> Iterator[Versio
         version = ScannedVersion(bucket, kv, record_or_placeholder(kv.key, kv.value))
         if version.record.delete_marker:
             continue
-        own = BATCH_BLOBS if version.record.manifest is not None else 1 + len(version.record.parts)
+        own = BATCH_BLOBS if version.content.manifest else len(version.content.parts)
         if batch and blobs + own > BATCH_BLOBS:
             yield VersionBatch(batch, _position_after(batch[-1]))
             batch, blobs = [], 0
@@ -309,22 +317,30 @@ class _VersionLossChecker:
     async def _find_losses(
         self, batch: Sequence[ScannedVersion]
     ) -> list[tuple[ScannedVersion, VersionLoss]]:
-        found = await self._locate_blobs([ref for version in batch for ref in version.direct_blobs])
+        named = [direct_blobs(version.content) for version in batch]
+        found = await self._locate_blobs([ref for refs in named for ref in refs])
         losses = []
-        for version in batch:
+        for version, refs in zip(batch, named, strict=True):
             loss = VersionLoss()
-            self._add_unreadable(loss, [found[ref.blob] for ref in version.direct_blobs])
-            manifest = version.record.manifest
-            if manifest is not None and not loss.blobs:
-                await self._check_parts(loss, found[manifest.blob])
+            self._add_unreadable(loss, [found[ref.blob] for ref in refs])
+            if not loss.blobs:
+                await self._check_parts(loss, version.content, found)
             if loss.blobs:
                 losses.append((version, loss))
         return losses
 
-    async def _check_parts(self, loss: VersionLoss, manifest: LocatedBlob) -> None:
+    async def _check_parts(
+        self, loss: VersionLoss, content: Content, found: dict[bytes, LocatedBlob]
+    ) -> None:
         try:
-            parts = decode_parts(await self._clients.objects.read_bytes(manifest.ref))
+            parts = await read_manifest(content.manifest, self._clients.objects)
+            require_complete(content, parts + content.parts)
+        except ObjectRecordDamaged:
+            loss.blobs = loss.needed = 1  # the record has lost a part
+            return
         except BlobDamaged:
+            assert content.manifest is not None
+            manifest = found[content.manifest.blob]
             loss.add(manifest, self._unreadable_drives(manifest))
             return
         for begin in range(0, len(parts), BATCH_BLOBS):

@@ -16,6 +16,10 @@ from gateway.domain.versions import (
     version_bytes,
 )
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    content_of,
+    direct_blobs,
+)
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
 from gateway.metadata.records import BlobRef, RecordError
@@ -150,8 +154,7 @@ class ShardLocator:
         try:
             return await blobs_of(version.record, self._clients.objects)
         except ObjectsError:
-            assert version.record.manifest is not None, "only a manifest is read from the drives"
-            return [version.record.manifest]  # the manifest is unreadable, so the parts are unknown
+            return list(direct_blobs(content_of(version.record)))  # the manifest is unreadable
 
 
 def _parse_cursor(after: str, pinned: str) -> int:

@@ -35,6 +35,7 @@ _JOB_LABELS: Final = {
     "lifecycle": "lifecycle rules",
     "transitions": "lifecycle transitions",
     "lifecycle-changes": "lifecycle due dates",
+    "moved-groups": "clean-up after re-encoding",
     "inventories": "inventory reports",
     "accounting": "bucket sizes",
     "bucket-history": "bucket history",

@@ -392,6 +392,7 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     garbage_count: JobStatus | None = msgspec.field(default=None, name="garbage-count")
     transitions: JobStatus | None = None
     lifecycle_changes: JobStatus | None = msgspec.field(default=None, name="lifecycle-changes")
+    moved_groups: JobStatus | None = msgspec.field(default=None, name="moved-groups")
 
     def items(self) -> Iterator[tuple[str, JobStatus]]:
         """Yield the name in JSON and the status of each job that is present."""

@@ -40,6 +40,9 @@ from ops.keeper.metadata_snapshots import SnapshotWriter
 from ops.keeper.notifications.delivery import EventDelivery
 from ops.keeper.notifications.event_targets import EventSender
 from ops.keeper.progress import ProgressEstimates
+from ops.keeper.reencoding.moved_groups import MovedGroupCleanup
+from ops.keeper.reencoding.scheme_change import ObjectReencoder
+from ops.keeper.reencoding.width_restoration import WidthRestoration
 from ops.keeper.repair.class_usage import record_class_usage
 from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
 from ops.keeper.repair.drive_last_seen import LastSeenRecorder
@@ -51,8 +54,6 @@ from ops.keeper.repair.epoch_closing import (
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.ranges.records import REQUEST_PREFIX
 from ops.keeper.repair.repair import Repair, RepairCoordination
-from ops.keeper.repair.scheme_change import ObjectReencoder
-from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.keeper.replication.replicator import Replicator, remote_client_factory
 from ops.keeper.scrub.scrub import Scrub
 from ops.keeper.speeds import monitor as speeds
@@ -298,6 +299,13 @@ class BackgroundJobs:
                     reencode.progress, "objects", reencode.progress.done, reencode.progress.pending
                 ),
                 progress=lambda: reencode.progress.done,
+            ),
+            Job(
+                "moved-groups",
+                MovedGroupCleanup(self._clients.metastore).work,
+                every_seconds=10.0,
+                is_idle=idle_without(keys.MOVED_GROUPS),
+                election="re-encoding",
             ),
         ]
 

@@ -9,6 +9,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    SingleBlob,
+    content_of,
+)
 from gateway.metadata.records import ObjectRecord, RecordError, decode
 from gateway.metadata.snapshots import (
     PART_KIND_CHANGES,
@@ -123,7 +127,8 @@ async def update_missing_records(
         missing.pop(key, None)
         if value is not None and key.startswith((keys.OBJECTS, keys.VERSIONS)):
             record = decode(ObjectRecord, value)
-            if not record.delete_marker and (record.group_owner or record.data is None):
+            is_in_shards = isinstance(content_of(record), SingleBlob) and not record.group_owner
+            if not record.delete_marker and not is_in_shards:
                 candidates.append((key, keys.current_key_of_version(key), record))
     for batch in chunks(candidates, _RECORDS_PER_LOOKUP):
         # A version may be current on one side and noncurrent on the other.

@@ -21,6 +21,15 @@ from gateway.domain.versions import ENABLED
 from gateway.kms import vault
 from gateway.kms.interface import KeyNotFound, KeyUnusable
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    Appended,
+    Multipart,
+    NoData,
+    SingleBlob,
+    content_of,
+    count_linked_parts,
+    required_format,
+)
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import MetadataError
 from gateway.metadata.multipart import uploads
@@ -48,7 +57,6 @@ from ops.rebuild.scan_position import ScanPosition
 from ops.store.clients import Clients
 from ops.store.map_store import MapStore
 from placement.cluster_map import EXTENDED_OBJECTS_FORMAT
-from placement.drive_classes import drive_class_of
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, BucketId, UploadId
 from placement.metastore.interface import (
@@ -327,17 +335,15 @@ async def _recover_object(clients: Clients, bucket: BucketEntry, item: Unrecorde
         return "it would replace other versions: enable versioning on its bucket, and repeat this"
     data = _last_blob(record)
     assert data is not None
-    if record.is_appended or record.compression is not None or drive_class_of(data.blob):
-        await MapStore(clients.metastore).raise_stored_format(EXTENDED_OBJECTS_FORMAT)
+    if (stored_format := required_format(record)) > 1:
+        await MapStore(clients.metastore).raise_stored_format(stored_format)
     compares: tuple[Compare, ...] = ()
     writes: tuple[Put, ...] = ()
-    if record.linked_parts:
+    if count_linked_parts(content := content_of(record)):
         if present is None or (plan := await _plan_lost_append(clients, present, record)) is None:
             return "it was appended to data that the object does not have"
         # Manifests that were written with the lost appends are not recovered.
-        rebased = msgspec.structs.replace(record, manifest=present.record.manifest)
-        rebased = appends.with_appended_part(rebased, plan, record.parts[-1])
-        record = msgspec.structs.replace(rebased, saved_bytes=record.saved_bytes)
+        record = appends.with_appended_part(record, plan, content.parts[-1])
         compares = (key_unchanged_condition(record_key, present.mod_revision),)
         writes = appends.base_writes(record.group, plan.base)
     # Skip the map check: the shards are already stored, and repair moves them to their preferred
@@ -363,8 +369,13 @@ async def _plan_lost_append(
 
 def _last_blob(record: ObjectRecord) -> BlobRef | None:
     """Return the blob that a PUT or an append stored with this record, if it is either."""
-    is_append = record.is_appended and record.parts and record.parts[-1].data.blob == record.group
-    return record.parts[-1].data if is_append else record.data
+    match content := content_of(record):
+        case SingleBlob():
+            return content.data
+        case Appended() if content.parts and content.parts[-1].data.blob == record.group:
+            return content.parts[-1].data
+        case Appended() | Multipart() | NoData():
+            return None
 
 
 async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedWrite) -> str:

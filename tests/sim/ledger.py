@@ -8,9 +8,12 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    content_of,
+    direct_blobs,
+)
 from gateway.metadata.history_format.history_records import NO_OBJECT
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRecord, UploadRecord, decode
-from gateway.metadata.transactions.blob_groups import blobs_of
 from placement.cluster_map import ClusterMap, DriveState
 from placement.hashing import partition_of
 from placement.ids import BlobId, DriveId, Partition, UploadId
@@ -52,9 +55,7 @@ def refs_in(key: bytes, value: bytes) -> Iterator[BlobRef]:
             case PartRecord():
                 yield record.data
             case ObjectRecord():
-                yield from blobs_of(record)
-                if record.manifest is not None:
-                    yield record.manifest
+                yield from direct_blobs(content_of(record))
             case UploadRecord():
                 if record.manifest is not None:
                     yield record.manifest

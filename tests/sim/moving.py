@@ -16,12 +16,12 @@ from typing import Any
 
 import msgspec
 
-import ops.keeper.repair.scheme_change
+import ops.keeper.reencoding.object_move
 from gateway.domain.lifecycle import LifecycleRule, Transition
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.metadata.records import BucketRecord
 from ops.keeper.buckets.lifecycle import Lifecycle
-from ops.keeper.repair.scheme_change import ObjectReencoder
+from ops.keeper.reencoding.scheme_change import ObjectReencoder
 from ops.store.map_store import MapStore
 from placement.map_changes import with_storage_class_scheme
 from placement.membership.records import CLUSTER
@@ -107,13 +107,13 @@ def objects_move(world: World) -> None:
 def moves_ignore_what_they_replace(world: World) -> None:
     """Swap in the moved object without checking that its record is unchanged."""
     objects_move(world)
-    ops.keeper.repair.scheme_change.key_unchanged_condition = lambda key, revision: ALWAYS
+    ops.keeper.reencoding.object_move.key_unchanged_condition = lambda key, revision: ALWAYS
 
 
 def moves_keep_the_old_bytes_out_of_the_garbage(world: World) -> None:
     """Do not queue the old blobs of a moved object as garbage."""
     objects_move(world)
-    ops.keeper.repair.scheme_change.release_blob_group_writes = lambda *_: ()
+    ops.keeper.reencoding.object_move.release_blob_group_writes = lambda *_: ()
 
 
 MUTATIONS: dict[str, Callable[[World], None]] = {

@@ -3,7 +3,7 @@
 import pytest
 
 from ops.keeper.gc.sweep import GRACE_SECONDS as SWEEP_GRACE_SECONDS
-from ops.keeper.repair.scheme_change import LEASE_SECONDS
+from ops.keeper.reencoding.object_move import LEASE_SECONDS
 from tests.sim.moving import run_moving_seed
 from tests.sim.profiles import PROFILES
 from tests.sim.run import OPERATIONS, SETTLE_SECONDS

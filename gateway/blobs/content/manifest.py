@@ -1,4 +1,4 @@
-"""The part table of a long multipart object, stored as a blob."""
+"""Lists an object's parts and blobs, including those in its manifest: a part table in a blob."""
 
 from collections.abc import Sequence
 
@@ -6,6 +6,11 @@ import msgspec
 
 from gateway.blobs.store import ObjectStore
 from gateway.domain.storage_classes import BlobLayout
+from gateway.metadata.content import (
+    content_of,
+    has_uploaded_parts,
+    require_complete,
+)
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef, RecordError
 from placement.drive_classes import drive_class_of
 from placement.schemes import Scheme
@@ -28,17 +33,20 @@ def decode_parts(data: bytes) -> tuple[PartRef, ...]:
         raise RecordError(f"damaged manifest: {error}") from error
 
 
+async def read_manifest(manifest: BlobRef | None, objects: ObjectStore) -> tuple[PartRef, ...]:
+    return () if manifest is None else decode_parts(await objects.read_bytes(manifest))
+
+
 async def parts_of(record: ObjectRecord, objects: ObjectStore) -> tuple[PartRef, ...]:
-    """Return an object's parts in order, reading its manifest if needed. A single blob has none."""
-    if record.manifest is not None:
-        return decode_parts(await objects.read_bytes(record.manifest)) + record.parts
-    return record.parts
+    """Return an object's parts in order. A single blob is one part. Raises ObjectRecordDamaged."""
+    content = content_of(record)
+    parts = await read_manifest(content.manifest, objects) + content.parts
+    require_complete(content, parts)
+    return parts
 
 
 async def body_blobs(record: ObjectRecord, objects: ObjectStore) -> list[BlobRef]:
     """Return the blobs that hold the object's data, in order."""
-    if record.data is not None:
-        return [record.data]
     return [part.data for part in await parts_of(record, objects)]
 
 
@@ -53,9 +61,4 @@ def layout_of(ref: BlobRef) -> BlobLayout:
 
 
 async def client_visible_parts(record: ObjectRecord, objects: ObjectStore) -> tuple[PartRef, ...]:
-    """Return the parts of an object that clients can see.
-
-    A copy of a multipart object has none: it shares its source's blobs, but to S3 it is a single
-    part. So is an appended object, whose parts are merged.
-    """
-    return await parts_of(record, objects) if record.etag_parts and not record.is_appended else ()
+    return await parts_of(record, objects) if has_uploaded_parts(record) else ()

@@ -8,6 +8,10 @@ from collections.abc import Iterable, Iterator, Mapping
 import msgspec
 
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    NoData,
+    content_of,
+)
 from gateway.metadata.entries import ObjectEntry, etag_text
 from gateway.metadata.history_format import history_keys
 from gateway.metadata.history_format.history_records import (
@@ -222,7 +226,8 @@ def _to_stored_change(change: DerivedChange, instant: Instant, requester: str) -
     key = keys.s3_key_of_record_key(change.object_key)
     retained_bytes = None
     if retained is not None and not retained.record.delete_marker:
-        retained_bytes = replaced_bytes(retained.record, record if kind is _PUT else None)
+        successor = content_of(record) if record and kind is _PUT else NoData()
+        retained_bytes = replaced_bytes(content_of(retained.record), successor)
     generation, time_us = instant
     if record is None:
         return Change(

@@ -138,7 +138,7 @@ class RewindRecord(Record, frozen=True, kw_only=True):
     action and the key of the first items that were not restored.
     """
 
-    NEWEST_VERSION = 2
+    VERSIONS = (1, 2)
 
     scope: RewindScope
     created_us: int
@@ -153,17 +153,14 @@ class RewindRecord(Record, frozen=True, kw_only=True):
     skipped: tuple[tuple[str, bytes], ...] = ()
     has_future_dates: bool = False
 
+    def format_version(self) -> int:
+        """Keepers that read only version 1 would undo everybody's changes, or leave out a pass."""
+        is_freeing = self.position and self.position.rewind_pass is RewindPass.FREEING
+        return 2 if self.state == RUNNING and (self.scope.by or is_freeing) else 1
+
 
 def running_rewind_writes(rewind: RewindRecord) -> tuple[Put, DeleteRange]:
-    """Return the writes that store a running rewind.
-
-    A keeper of an earlier release would undo everybody's changes, or leave out a pass. Such a rewind
-    therefore gets a format version that older keepers reject.
-    """
-    value = encode(rewind)
-    if rewind.scope.by or (rewind.position and rewind.position.rewind_pass is RewindPass.FREEING):
-        value = bytes([rewind.NEWEST_VERSION]) + value[1:]
-    return Put(running_rewind_key(rewind.scope.bucket_id), value), USE_RESERVE
+    return Put(running_rewind_key(rewind.scope.bucket_id), encode(rewind)), USE_RESERVE
 
 
 def running_rewind_key(bucket_id: bytes) -> bytes:

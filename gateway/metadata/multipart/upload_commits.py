@@ -9,6 +9,11 @@ from gateway.domain.conditions import WriteConditions
 from gateway.domain.notifications import EventCause
 from gateway.domain.quotas import UsageAmount
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    NoData,
+    content_of,
+    with_content,
+)
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
     BlobGroupReclaimed,
@@ -271,9 +276,8 @@ def _completed_upload_record(
     upload: UploadRecord, record: ObjectRecord, now_ms: int
 ) -> UploadRecord:
     """Return the record of a completed upload: enough to repeat the response, but no blobs."""
-    result = msgspec.structs.replace(
-        record, data=None, parts=(), manifest=None, headers=(), metadata=()
-    )
+    result = with_content(record, NoData(record.size_bytes, content_of(record).saved_bytes))
+    result = msgspec.structs.replace(result, headers=(), metadata=())
     return msgspec.structs.replace(
         upload, state=DONE, result=result, headers=(), metadata=(), completing_ms=now_ms
     )

@@ -39,6 +39,10 @@ from gateway.domain.multipart_listing import (
     UploadPosition,
 )
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    content_of,
+    direct_blobs,
+)
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.records import (
     BlobRef,
@@ -425,12 +429,10 @@ async def _any_object_uses_blob(
         record = None if kv is None else decode(ObjectRecord, kv.value)
         if record is None or record.group != upload_id:
             continue
-        table = record.manifest
-        if table is None:
-            used = any(part.data.blob == blob for part in record.parts)
-        else:
-            used = table_names is None or table.blob == blob or await table_names(table, blob)
-        if used:
+        content = content_of(record)
+        if any(ref.blob == blob for ref in direct_blobs(content)):
+            return True
+        if content.manifest and (table_names is None or await table_names(content.manifest, blob)):
             return True
     return False
 

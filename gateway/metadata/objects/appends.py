@@ -11,9 +11,20 @@ from collections.abc import Sequence
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from gateway.domain.storage.part_merging import count_parts_to_merge
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    Appended,
+    Content,
+    NoData,
+    SingleBlob,
+    content_of,
+    count_linked_parts,
+    owned_content,
+    with_content,
+)
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef, RecordError, decode, encode
 from placement.metastore.interface import Metastore, Put
@@ -23,73 +34,67 @@ INLINE_PARTS_MAX: Final = 32
 
 
 class AppendPlan(msgspec.Struct, frozen=True):
-    """The parts that an append keeps. The rest is rewritten as the start of the new part.
+    """The data that an append keeps, and the base that keeps it alive. By default that is nothing.
 
-    The first `kept_bytes` are in the manifest and in `kept_parts`, and `base` keeps them alive.
-    `base` is None if the whole object is rewritten.
+    The rest is rewritten as the start of the new part.
     """
 
-    kept_bytes: int = 0
-    kept_parts: tuple[PartRef, ...] = ()
-    linked_parts: int = 0
+    kept: Content = NoData()
     base: ObjectRecord | None = None
-
-
-def inline_parts(record: ObjectRecord) -> tuple[PartRef, ...]:
-    """Return the parts that follow the record's manifest. A single blob counts as one part."""
-    if record.data is None:
-        return record.parts
-    size_bytes, compression = record.size_bytes, record.compression
-    return (
-        PartRef(number=1, data=record.data, plain_size_bytes=size_bytes, compression=compression),
-    )
 
 
 async def plan_append(
     metastore: Metastore, previous: ObjectEntry, appended_bytes: int
 ) -> AppendPlan:
     """Choose the small parts that an append merges. The commit must require `previous`."""
-    record = previous.record
-    linked = [part.size_bytes for part in record.parts[len(record.parts) - record.linked_parts :]]
+    content = content_of(previous.record)
+    unlinked = len(content.parts) - count_linked_parts(content)
+    linked = [part.size_bytes for part in content.parts[unlinked:]]
     # The parts that have no group of their own can only be rewritten all together.
-    merged = count_parts_to_merge([record.size_bytes - sum(linked), *linked], appended_bytes)
-    if merged > record.linked_parts or not record.size_bytes:
+    merged = count_parts_to_merge([content.size_bytes - sum(linked), *linked], appended_bytes)
+    if merged > len(linked) or not content.size_bytes:
         return AppendPlan()
-    return await plan_merge(metastore, previous, merged) or _keep_all(previous)
+    plan = await plan_merge(metastore, previous, merged)
+    return plan or plan_keeping_all(previous.record_key, previous.record)
 
 
 async def plan_merge(metastore: Metastore, previous: ObjectEntry, count: int) -> AppendPlan | None:
     """Plan to replace the last `count` parts. Return None unless each has a group with a base."""
-    record = previous.record
     if not count:
-        return _keep_all(previous)
-    if not 0 < count <= record.linked_parts:
+        return plan_keeping_all(previous.record_key, previous.record)
+    content = content_of(previous.record)
+    if not isinstance(content, Appended) or not 0 < count <= content.linked_parts:
         return None
-    kept, merged = record.parts[:-count], record.parts[-count:]
-    (found,) = await metastore.get_many([keys.append_base_key(merged[0].data.blob)])
+    merged = content.parts[-count:]
+    kept = Appended(
+        content.parts[:-count],
+        content.manifest,
+        content.size_bytes - sum(part.size_bytes for part in merged),
+        content.saved_bytes - sum(part.saved_bytes for part in merged),
+        content.linked_parts - count,
+    )
+    base = await read_base(metastore, merged[0].data.blob)
+    return None if base is None else AppendPlan(kept, base)
+
+
+async def read_base(metastore: Metastore, group: bytes) -> ObjectRecord | None:
+    """Return a group's base, or None if it has none or that is damaged."""
+    (found,) = await metastore.get_many([keys.append_base_key(group)])
     try:
-        base = decode(ObjectRecord, b"" if found is None else found.value)
+        return None if found is None else decode(ObjectRecord, found.value)
     except RecordError:
         return None
-    kept_bytes = record.size_bytes - sum(part.size_bytes for part in merged)
-    return AppendPlan(kept_bytes, kept, record.linked_parts - count, base)
 
 
-def _keep_all(previous: ObjectEntry) -> AppendPlan:
-    record = previous.record
-    base = _base_record(record.group, record.group_owner or previous.record_key, record.commit_id)
-    if record.linked_parts:
-        base = msgspec.structs.replace(base, data=record.parts[-1].data)
-    else:
-        base = msgspec.structs.replace(
-            base, data=record.data, parts=record.parts, manifest=record.manifest
-        )
-    return AppendPlan(record.size_bytes, inline_parts(record), record.linked_parts, base)
+def plan_keeping_all(record_key: bytes, record: ObjectRecord) -> AppendPlan:
+    content, owner_key = content_of(record), record.group_owner or record_key
+    base = bare_record(record.group, owner_key, record.commit_id, owned_content(content))
+    return AppendPlan(content, base)
 
 
-def _base_record(group: bytes, owner_key: bytes, commit_id: bytes) -> ObjectRecord:
-    """Return a record with only what garbage collection needs to know, except for the blobs."""
-    return ObjectRecord(
+def bare_record(group: bytes, owner_key: bytes, commit_id: bytes, content: Content) -> ObjectRecord:
+    """Return a record with only what garbage collection needs to know."""
+    record = ObjectRecord(
         owner="",
         group=group,
         size_bytes=0,
@@ -98,26 +103,20 @@ def _base_record(group: bytes, owner_key: bytes, commit_id: bytes) -> ObjectReco
         commit_id=commit_id,
         group_owner=owner_key,
     )
+    return with_content(record, content)
 
 
 def with_appended_part(record: ObjectRecord, plan: AppendPlan, part: PartRef) -> ObjectRecord:
     """Return the record with the data that `plan` keeps, followed by the new blob in `part`."""
-    has_base = plan.base is not None
-    merged = record.parts[len(plan.kept_parts) :]
-    saved_bytes = record.saved_bytes - sum(each.saved_bytes for each in merged) if has_base else 0
-    return msgspec.structs.replace(
-        record,
-        group=part.data.blob,
-        group_owner=b"",
-        size_bytes=plan.kept_bytes + part.size_bytes,
-        data=None,
-        compression=None,
-        saved_bytes=saved_bytes + part.saved_bytes,
-        parts=(*plan.kept_parts, part),
-        manifest=record.manifest if has_base else None,
-        is_appended=True,
-        linked_parts=plan.linked_parts + 1 if has_base else 0,
+    kept = plan.kept
+    content = Appended(
+        (*kept.parts, part),
+        kept.manifest,
+        kept.size_bytes + part.size_bytes,
+        kept.saved_bytes + part.saved_bytes,
+        0 if plan.base is None else count_linked_parts(kept) + 1,
     )
+    return replace(with_content(record, content), group=part.data.blob, group_owner=b"")
 
 
 def base_writes(group: bytes, base: ObjectRecord | None) -> tuple[Put, ...]:
@@ -138,8 +137,9 @@ def parts_for_manifest(all_parts: Sequence[PartRef]) -> Sequence[PartRef]:
 
 def with_manifest(record: ObjectRecord, manifest: BlobRef) -> ObjectRecord:
     """Return a new appended record in which a new manifest replaces the earlier parts."""
-    return msgspec.structs.replace(
-        record, manifest=manifest, parts=record.parts[-2:], linked_parts=1
+    old = content_of(record)
+    return with_content(
+        record, Appended(old.parts[-2:], manifest, old.size_bytes, old.saved_bytes, 1)
     )
 
 
@@ -151,18 +151,18 @@ def manifest_base_writes(
     The manifest is a group between the record and `base`. It is held as a plain blob, because the
     parts that it lists belong to older groups.
     """
-    assert record.manifest is not None
-    table = _base_record(record.manifest.blob, record_key, record.commit_id)
-    table = msgspec.structs.replace(table, data=record.manifest)
+    manifest = content_of(record).manifest
+    assert manifest is not None
+    table = bare_record(manifest.blob, record_key, record.commit_id, SingleBlob(manifest))
     return *base_writes(record.group, table), *base_writes(table.group, base)
 
 
-def replaced_bytes(old: ObjectRecord, new: ObjectRecord | None) -> int:
+def replaced_bytes(old: Content, new: Content) -> int:
     """Return the size of the data in `old` that its successor `new` does not keep by an append."""
-    if new is None or not new.linked_parts:
+    if not count_linked_parts(new):
         return old.size_bytes
     kept, size_bytes = {part.data.blob for part in new.parts}, 0
-    for part in reversed(inline_parts(old)):
+    for part in reversed(old.parts):
         if part.data.blob in kept:
             return size_bytes
         size_bytes += part.size_bytes

@@ -9,6 +9,9 @@ from contextlib import aclosing
 from typing import Final, NamedTuple
 
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    has_uploaded_parts,
+)
 from gateway.metadata.entries import etag_text
 from gateway.metadata.objects.event_queue import DELETE_EVENT, MARKER_CREATED_EVENT
 from gateway.metadata.records import ObjectRecord
@@ -150,4 +153,4 @@ def _infer_write_event_type(record: ObjectRecord) -> str:
     """Infer the write event type from a record. Re-encrypted copies and POSTs look like PUTs."""
     if record.group_owner:
         return "Copy"
-    return "CompleteMultipartUpload" if record.etag_parts and not record.is_appended else "Put"
+    return "CompleteMultipartUpload" if has_uploaded_parts(record) else "Put"

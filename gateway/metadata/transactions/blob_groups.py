@@ -31,8 +31,16 @@ from typing import NamedTuple
 import msgspec
 
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    Appended,
+    Multipart,
+    NoData,
+    SingleBlob,
+    content_of,
+    inline_blobs,
+    owned_content,
+)
 from gateway.metadata.records import (
-    BlobRef,
     GarbageRecord,
     ObjectRecord,
     RecordError,
@@ -63,26 +71,16 @@ from placement.metastore.pages import get_all
 from placement.metastore.transactions import matches
 
 
-def blobs_of(record: ObjectRecord) -> tuple[BlobRef, ...]:
-    """Return the blobs that the record lists directly, which excludes parts in a manifest."""
-    if record.data is not None:
-        return (record.data,)
-    return tuple(part.data for part in record.parts)
-
-
 def queue_garbage_put(
     record_key: bytes, record: ObjectRecord, now_ms: int, *, skips_grace: bool = False
 ) -> Put:
-    """Return the write that queues a deleted or replaced object's blobs for garbage collection.
-
-    Of an appended object's blobs, only the last belongs to the record's group.
-    """
-    is_linked = record.linked_parts > 0
+    """Return the write that queues a deleted or replaced object's blobs for garbage collection."""
+    owned = owned_content(content_of(record))
     entry = GarbageRecord(
         commit_id=record.commit_id,
         queued_ms=now_ms,
-        blobs=(record.parts[-1].data,) if is_linked else blobs_of(record),
-        manifest=None if is_linked else record.manifest,
+        blobs=inline_blobs(owned),
+        manifest=owned.manifest,
         group=record.group,
         owner_key=record.group_owner or record_key,
         skips_grace=skips_grace,
@@ -383,9 +381,12 @@ def shares_new_blob(other: ObjectRecord | GarbageRecord, record: ObjectRecord) -
     That blob is the object's data, its appended part or its part table. Shared upload parts prove
     nothing, because every attempt to complete the upload names them.
     """
-    if record.data is not None or record.is_appended:
-        return other.group == record.group
-    return record.manifest is not None and other.manifest == record.manifest
+    match content := content_of(record):
+        case SingleBlob() | Appended():
+            return other.group == record.group
+        case Multipart() | NoData():
+            theirs = other if isinstance(other, GarbageRecord) else content_of(other)
+            return content.manifest is not None and theirs.manifest == content.manifest
 
 
 def garbage_entry_proves_commit(

@@ -30,6 +30,10 @@ from gateway.domain.multipart import (
 from gateway.domain.notifications import EventCause
 from gateway.domain.object_lock import UNLOCKED, ObjectLock
 from gateway.domain.storage_classes import scheme_from_record
+from gateway.metadata.content import (
+    Multipart,
+    with_content,
+)
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
     CommitPreconditionFailed,
@@ -425,7 +429,7 @@ async def _commit_assembled_object(
     inline = len(table) <= INLINE_TABLE_SIZE_BYTES_MAX
 
     def build(manifest: BlobRef | None) -> ObjectRecord:
-        return ObjectRecord(
+        record = ObjectRecord(
             owner=upload.record.owner,
             acl=upload.record.acl,
             group=upload.upload_id,
@@ -436,9 +440,6 @@ async def _commit_assembled_object(
             # with object metadata").
             modified_ms=upload.record.created_ms,
             commit_id=commit_id,
-            parts=assembly.parts if manifest is None else (),
-            manifest=manifest,
-            saved_bytes=saved_bytes,
             checksum=assembly.checksum,
             content_type=upload.record.content_type,
             headers=upload.record.headers,
@@ -453,6 +454,8 @@ async def _commit_assembled_object(
             hold_lifted=lock.is_legal_hold_lifted,
             encryption=upload.record.encryption,
         )
+        parts = assembly.parts if manifest is None else ()
+        return with_content(record, Multipart(parts, manifest, assembly.size_bytes, saved_bytes))
 
     async def publish(
         record: ObjectRecord, value: bytes, stored: StoredBlob | None

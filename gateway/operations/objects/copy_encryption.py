@@ -18,6 +18,9 @@ from gateway.domain.notifications import EventCause
 from gateway.domain.storage_classes import StorageChoice
 from gateway.kms.customer import unwrap_customer_data_key
 from gateway.kms.interface import KeyUnusable
+from gateway.metadata.content import (
+    with_content,
+)
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.objects.read_leases import ending_read
 from gateway.metadata.records import BlobRef, EncryptionEnvelope, ObjectRecord
@@ -158,19 +161,11 @@ async def copy_by_rewriting_data(
 
     def build(ref: BlobRef) -> ObjectRecord:
         return msgspec.structs.replace(
-            copy.record,
+            with_content(copy.record, staged.as_content(ref)),
             group=ref.blob,
             group_owner=b"",
-            size_bytes=staged.size_bytes,
             etag=etag,
             etag_parts=0,
-            data=ref,
-            compression=staged.compression,
-            saved_bytes=staged.saved_bytes,
-            parts=(),
-            manifest=None,
-            is_appended=False,
-            linked_parts=0,
             checksum=build_checksum_record(digests),
         )
 

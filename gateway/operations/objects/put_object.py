@@ -18,6 +18,9 @@ from gateway.domain.storage_classes import StorageChoice
 from gateway.domain.tags import Tags
 from gateway.domain.versions import ENABLED
 from gateway.kms.interface import KeyServiceError
+from gateway.metadata.content import (
+    with_content,
+)
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
     MetadataError,
@@ -353,16 +356,13 @@ async def commit_object(
     stamp = context.metadata.versions.next_version_stamp(entry, upload.previous)
 
     def build(ref: BlobRef) -> ObjectRecord:
-        return ObjectRecord(
+        record = ObjectRecord(
             owner=upload.access.owner,
             group=ref.blob,
             size_bytes=staged.size_bytes,
             etag=etag,
             modified_ms=now_ms,
             commit_id=commit_id,
-            data=ref,
-            compression=staged.compression,
-            saved_bytes=staged.saved_bytes,
             checksum=checksum,
             content_type=upload.headers.content_type,
             headers=upload.headers.headers,
@@ -378,6 +378,7 @@ async def commit_object(
             encryption=b"" if encryption_key is None else encryption_key.encoded,
             acl=upload.access.grants,
         )
+        return with_content(record, staged.as_content(ref))
 
     def publish(record: ObjectRecord, value: bytes, stored: StoredBlob) -> Awaitable[ObjectRecord]:
         return context.metadata.commits.commit(

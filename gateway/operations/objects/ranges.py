@@ -13,6 +13,10 @@ from gateway.blobs.write.hashing import INLINE_SIZE_BYTES_MAX
 from gateway.context import Context
 from gateway.domain.storage.frames import FrameLayout
 from gateway.domain.storage.ranges import overlapping_parts
+from gateway.metadata.content import (
+    SingleBlob,
+    content_of,
+)
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import ObjectRecord, PartRef
 from gateway.s3.message import ResponseStream, Throttle
@@ -29,13 +33,13 @@ def build_copy_pacer(throttle: Throttle | None, source: BucketEntry) -> PaceStre
     return (lambda stream: stream) if throttle is None else partial(throttle.pace_copy, source)
 
 
-def is_decoded_at_once(record: ObjectRecord) -> bool:
+def is_decoded_at_once(content: SingleBlob) -> bool:
     """Return whether an object's small blob may be decoded as a whole, outside the read budget.
 
     A small blob can hold a large object if it is compressed.
     """
-    compression = record.compression
-    return compression is None or record.size_bytes <= min(
+    compression = content.compression
+    return compression is None or content.size_bytes <= min(
         compression.frame_size_bytes, INLINE_SIZE_BYTES_MAX
     )
 
@@ -49,12 +53,12 @@ async def read_range(
     """
     if not length:
         return b""
-    objects = context.objects
-    if data_key is not None and record.data is not None and is_decoded_at_once(record):
-        stored = objects.try_read_sync(record.data)
+    objects, content = context.objects, content_of(record)
+    if data_key is not None and isinstance(content, SingleBlob) and is_decoded_at_once(content):
+        stored = objects.try_read_sync(content.data)
         if stored is not None:
             whole = BlobCipher(data_key, b"").decrypt_blob(stored)
-            if record.compression is not None:
+            if content.compression is not None:
                 whole = decompress_frame(whole, record.size_bytes)
             return whole[offset : offset + length]
     list_ranges = partial(_map_range_to_blobs, context, record, data_key, offset, length)
@@ -69,24 +73,20 @@ async def _map_range_to_blobs(
 ) -> AsyncIterator[BlobRange]:
     """Yield the ranges of blobs that hold a range of an object."""
     assert data_key is not None or not record.encryption
-
-    def make_cipher(salt: bytes) -> BlobCipher | None:
-        return None if data_key is None else BlobCipher(data_key, salt)
-
-    if record.data is not None:
-        yield BlobRange(record.data, offset, length, make_cipher(b""), _frames_of(record))
-        return
     while length:
         for part, start, count in await _find_next_parts(context, record, offset, length):
-            yield BlobRange(part.data, start, count, make_cipher(part.salt), _frames_of(part))
+            yield range_of_part(part, data_key, start, count)
             offset, length = offset + count, length - count
 
 
-def _frames_of(owner: ObjectRecord | PartRef) -> FrameLayout | None:
-    """Return the layout of the blob of an object or part, or None if it is not compressed."""
-    if owner.compression is None:
-        return None
-    return FrameLayout(owner.size_bytes, owner.compression.frame_size_bytes)
+def range_of_part(part: PartRef, data_key: bytes | None, offset: int, length: int) -> BlobRange:
+    cipher = None if data_key is None else BlobCipher(data_key, part.salt)
+    frames = (
+        FrameLayout(part.size_bytes, part.compression.frame_size_bytes)
+        if part.compression
+        else None
+    )
+    return BlobRange(part.data, offset, length, cipher, frames)
 
 
 async def _find_next_parts(

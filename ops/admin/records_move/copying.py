@@ -13,7 +13,7 @@ from gateway.metadata import keys
 from gateway.metadata.objects.read_leases import LEASE_SECONDS as READ_LEASE_SECONDS
 from ops.admin.records_move.changes import ChangeBuffer
 from ops.admin.records_move.etcd_marks import POINTER_TO_UNREADABLE_MAP, UNREADABLE_MAP
-from ops.keeper.repair.scheme_change import LEASE_SECONDS as COPY_LEASE_SECONDS
+from ops.keeper.reencoding.object_move import LEASE_SECONDS as COPY_LEASE_SECONDS
 from ops.rebuild.copied_pages import FIRST_KEY, CopySource
 from placement.errors import MetastoreUnavailable, PlacementError
 from placement.membership.records import CLUSTER, MEMBERSHIP_PREFIXES, ClusterRecord, decode

@@ -12,6 +12,10 @@ import msgspec
 from gateway.blobs.content.manifest import layout_of
 from gateway.domain.storage_classes import has_too_few_data_shards
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    content_of,
+    inline_blobs,
+)
 from gateway.metadata.errors import (
     BucketHistoryExpired,
     BucketHistoryOff,
@@ -38,7 +42,6 @@ from gateway.metadata.rewind.restores import RewindCommitter, RewindSuperseded
 from gateway.metadata.rewind.rules import WRITING_ACTIONS, RestoreAction
 from gateway.metadata.snapshots import MetadataRebuiltRecord
 from gateway.metadata.store import Metadata
-from gateway.metadata.transactions.blob_groups import blobs_of
 from ops.keeper.batches import chunks, run_concurrently
 from ops.keeper.bucket_history.rewind_walk import RewindWalk
 from ops.keeper.tolerant_reads import try_decode
@@ -192,8 +195,12 @@ class Rewinder:
         return msgspec.structs.replace(rewind, state=state, ended_us=self._clock.now_ns() // 1000)
 
     def _needs_reencoding(self, record: ObjectRecord) -> bool:
-        layouts = map(layout_of, blobs_of(record))
-        return any(has_too_few_data_shards(record.scheme, one, self._schemes()) for one in layouts)
+        """A manifest may list narrow parts, which the job for re-encoding then finds out."""
+        content = content_of(record)
+        layouts = map(layout_of, inline_blobs(content))
+        return content.manifest is not None or any(
+            has_too_few_data_shards(record.scheme, one, self._schemes()) for one in layouts
+        )
 
     async def delete_old_rewinds(self) -> None:
         """Delete finished rewinds that exceed their bucket's retention period or count limit."""

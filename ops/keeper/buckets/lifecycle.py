@@ -41,7 +41,7 @@ from ops.keeper.buckets.lifecycle_pass import (
 from ops.keeper.buckets.lifecycle_ranges import EXPIRATIONS
 from ops.keeper.buckets.lifecycle_transitions import Transitions
 from ops.keeper.job_status import LifecycleStatus
-from ops.keeper.repair.scheme_change import ObjectReencoder
+from ops.keeper.reencoding.scheme_change import ObjectReencoder
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import (
     Txn,

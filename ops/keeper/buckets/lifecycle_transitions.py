@@ -25,7 +25,7 @@ from ops.keeper.buckets.lifecycle_pass import (
     RulePass,
 )
 from ops.keeper.buckets.lifecycle_ranges import TRANSITIONS
-from ops.keeper.repair.scheme_change import ObjectReencoder
+from ops.keeper.reencoding.scheme_change import ObjectReencoder
 from ops.keeper.windows.rule import WindowLimits
 from ops.keeper.windows.sending import Attempt, SendWindow
 from placement.errors import OutcomeUnknown

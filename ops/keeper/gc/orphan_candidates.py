@@ -7,10 +7,14 @@ Nearly every blob is ruled out by one envelope and one record. The rest are *can
 from collections.abc import Collection, Sequence
 
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    content_of,
+    direct_blobs,
+)
+from gateway.metadata.families import OBJECT_DATA, family_of
 from gateway.metadata.multipart import uploads
 from gateway.metadata.records import ObjectRecord, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart
-from gateway.metadata.transactions.blob_groups import blobs_of
 from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
 from placement.metastore.pages import get_all
 from storage_node.formats.shard import ShardEnvelope
@@ -98,9 +102,7 @@ class OrphanPrefilter:
         try:
             if user.key.startswith(keys.SNAPSHOT_PARTS):
                 return decode(SnapshotPart, user.value).data.blob == blob
-            if not user.key.startswith(
-                (keys.OBJECTS, keys.VERSIONS, keys.APPEND_BASES, *keys.HISTORY_RECORD_PREFIXES)
-            ):
+            if family_of(user.key) != OBJECT_DATA:
                 return False
             record = decode(ObjectRecord, user.value)
         except RecordError:
@@ -109,13 +111,11 @@ class OrphanPrefilter:
             (envelope.owner_key, _likely_owner_key(envelope))
         ):
             return False
-        if any(ref.blob == blob for ref in blobs_of(record)):
+        content = content_of(record)
+        if any(ref.blob == blob for ref in direct_blobs(content)):
             return True
-        table = record.manifest
-        return table is not None and (
-            table.blob == blob
-            or (self._lists_blob is not None and await self._lists_blob(table, blob))
-        )
+        table, lists_blob = content.manifest, self._lists_blob
+        return table is not None and lists_blob is not None and await lists_blob(table, blob)
 
 
 def _likely_owner_key(envelope: ShardEnvelope) -> bytes:

@@ -15,16 +15,11 @@ import msgspec
 from gateway.blobs.errors import ObjectsError
 from gateway.blobs.store import ObjectStore
 from gateway.metadata import keys
+from gateway.metadata.families import FAMILIES, family_of
 from gateway.metadata.records import (
-    AccessKeyRecord,
-    AccountRecord,
-    BucketRecord,
-    KmsKeyRecord,
     ObjectRecord,
-    PartRecord,
     Record,
     RecordError,
-    UploadRecord,
     decode,
     encode,
 )
@@ -54,27 +49,10 @@ _OBJECT_KEY_PREFIXES = (
     keys.VERSIONS,
     *keys.HISTORY_RECORD_PREFIXES,
 )
-_RECORD_TYPE_BY_PREFIX: Mapping[bytes, type[Record]] = {
-    keys.OBJECTS: ObjectRecord,
-    keys.DELETE_MARKERS: ObjectRecord,
-    keys.VERSIONS: ObjectRecord,
-    **dict.fromkeys(keys.HISTORY_RECORD_PREFIXES, ObjectRecord),
-    keys.APPEND_BASES: ObjectRecord,
-    keys.PARTS: PartRecord,
-    keys.UPLOADS: UploadRecord,
-    keys.SNAPSHOT_PARTS[:2]: SnapshotPart,
-    keys.BUCKETS: BucketRecord,
-    keys.OWNED_BUCKETS: BucketRecord,
-    keys.ACCOUNTS: AccountRecord,
-    keys.ACCESS_KEYS: AccessKeyRecord,
-    keys.KMS_KEYS: KmsKeyRecord,
-}
-_UNSCANNED_KEY_PREFIXES = (
-    keys.BUCKETS,
-    keys.OWNED_BUCKETS,
-    keys.ACCOUNTS,
-    keys.ACCESS_KEYS,
-    keys.KMS_KEYS,
+_UNSCANNED_KEY_PREFIXES = tuple(
+    prefix
+    for prefix, family in FAMILIES.items()
+    if not family.holds_blobs and prefix != keys.DELETE_MARKERS
 )
 """The key prefixes that the shard scan does not read, because their records refer to no blobs."""
 
@@ -311,14 +289,14 @@ def _as_moved(record: ObjectRecord, source: bytes, target: bytes) -> ObjectRecor
 
 
 def _is_original(damaged: KeyValue, key: bytes, value: bytes) -> bool:
-    kind = _RECORD_TYPE_BY_PREFIX.get(damaged.key[:2])
-    return kind is not None and is_proven_original(kind, damaged.value, key, value)
+    family = family_of(damaged.key)
+    return family is not None and is_proven_original(family.record_type, damaged.value, key, value)
 
 
 def _try_decode(key: bytes, value: bytes) -> Record | None:
-    kind = _RECORD_TYPE_BY_PREFIX.get(key[:2])
+    family = family_of(key)
     try:
-        return None if kind is None else decode(kind, value)
+        return None if family is None else decode(family.record_type, value)
     except RecordError:
         return None
 

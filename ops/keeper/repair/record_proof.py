@@ -9,6 +9,9 @@ from typing import Final
 
 import msgspec
 
+from gateway.metadata.content import (
+    LAYOUT_FIELDS,
+)
 from gateway.metadata.records import (
     AccountRecord,
     ObjectRecord,
@@ -25,9 +28,8 @@ _MISSING_BYTES_MAX: Final = 8
 _FIXED_FIELDS: Final[Mapping[type[Record], frozenset[str]]] = {
     ObjectRecord: frozenset(
         {
-            *("group", "size_bytes", "etag", "etag_parts", "modified_ms", "commit_id", "data"),
-            *("parts", "manifest", "checksum", "content_type", "headers", "metadata"),
-            *("compression", "saved_bytes", "is_appended", "linked_parts"),
+            *("group", "size_bytes", "etag", "etag_parts", "modified_ms", "commit_id"),
+            *("checksum", "content_type", "headers", "metadata", *LAYOUT_FIELDS),
         }
     ),
     PartRecord: frozenset(PartRecord.__struct_fields__),

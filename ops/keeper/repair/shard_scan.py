@@ -7,19 +7,25 @@ from typing import NamedTuple
 
 import msgspec
 
-from gateway.blobs.content.manifest import parts_of
+from gateway.blobs.content.manifest import read_manifest
 from gateway.blobs.errors import ObjectsError
 from gateway.blobs.store import ObjectStore
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    SingleBlob,
+    content_of,
+    direct_blobs,
+    inline_blobs,
+    require_complete,
+)
+from gateway.metadata.families import family_of, held_content
 from gateway.metadata.records import (
     BlobRef,
     ObjectRecord,
-    PartRecord,
+    ObjectRecordDamaged,
     Record,
     RecordError,
-    UploadRecord,
 )
-from gateway.metadata.snapshots import SnapshotPart
 from ops.keeper.batches import chunks
 from ops.keeper.repair.loss_tolerance import loss_tolerance
 from ops.keeper.tolerant_reads import try_decode
@@ -143,19 +149,19 @@ async def scan_blob_pages(
 
     Pages of one step are joined until they hold `blobs_min` blobs or records.
     """
-    steps: tuple[tuple[type[Record], Callable[[bytes], _RecordPages]], ...] = (
-        (PartRecord, partial(_pages_with_prefix, metastore, keys.PARTS, PAGE_RECORDS)),
-        (UploadRecord, partial(_pages_with_prefix, metastore, keys.UPLOADS, PAGE_RECORDS)),
-        (ObjectRecord, partial(_all_versions, metastore)),
-        (ObjectRecord, partial(_objects_sharing_blobs, metastore)),
-        (SnapshotPart, partial(_pages_with_prefix, metastore, keys.SNAPSHOT_PARTS, PAGE_RECORDS)),
+    steps: tuple[Callable[[bytes], _RecordPages], ...] = (
+        partial(_pages_with_prefix, metastore, keys.PARTS, PAGE_RECORDS),
+        partial(_pages_with_prefix, metastore, keys.UPLOADS, PAGE_RECORDS),
+        partial(_all_versions, metastore),
+        partial(_objects_sharing_blobs, metastore),
+        partial(_pages_with_prefix, metastore, keys.SNAPSHOT_PARTS, PAGE_RECORDS),
     )
-    for step, (kind, read) in list(enumerate(steps))[start.step :]:
+    for step, read in list(enumerate(steps))[start.step :]:
         page, records = BlobPage(), 0
         async for kvs, key in read(start.key if step == start.step else b""):
             page.next, records = ScanPosition(step, key), records + max(len(kvs), 1)
             for kv in kvs:
-                await _add_blobs(page, kind, kv, objects)
+                await _add_blobs(page, kv, objects)
             if max(len(page.refs), records) >= blobs_min:
                 yield page
                 page, records = BlobPage(), 0
@@ -163,19 +169,24 @@ async def scan_blob_pages(
             yield page
 
 
-async def _add_blobs(
-    page: BlobPage, kind: type[Record], kv: KeyValue, objects: ObjectStore
-) -> None:
-    if (record := try_decode(kind, kv)) is None:
+async def _add_blobs(page: BlobPage, kv: KeyValue, objects: ObjectStore) -> None:
+    family = family_of(kv.key)
+    if family is None or (record := try_decode(family.record_type, kv)) is None:
         page.damaged.append(kv)
         return
+    content = held_content(record)
+    page.refs += direct_blobs(content)
+    if isinstance(content, SingleBlob):
+        return
     try:
-        page.refs += await blobs_of(record, objects)
+        listed = await read_manifest(content.manifest, objects)
+        page.refs += (part.data for part in listed)
+        require_complete(content, listed + content.parts)
+    except ObjectRecordDamaged:
+        page.damaged.append(kv)
     except (ObjectsError, RecordError) as error:
-        assert isinstance(record, ObjectRecord), "only part tables are read from the drives"
-        assert record.manifest is not None
-        page.refs += (record.manifest, *(part.data for part in record.parts))
-        page.unlisted.append((record.manifest, error))
+        assert content.manifest is not None
+        page.unlisted.append((content.manifest, error))
 
 
 async def _pages_with_prefix(
@@ -259,8 +270,9 @@ def _take_objects_within_part_limit(kvs: list[KeyValue]) -> list[KeyValue]:
 def _part_count(kv: KeyValue) -> int:
     if (record := try_decode(ObjectRecord, kv)) is None:
         return 0
-    table_bytes = 0 if record.manifest is None else record.manifest.size_bytes
-    return len(record.parts) + table_bytes // _PART_ENTRY_BYTES_MIN
+    content = content_of(record)
+    table_bytes = 0 if content.manifest is None else content.manifest.size_bytes
+    return len(inline_blobs(content)) + table_bytes // _PART_ENTRY_BYTES_MIN
 
 
 async def _objects_sharing_blobs(metastore: Metastore, start: bytes) -> _RecordPages:
@@ -289,17 +301,9 @@ async def _objects_sharing_blobs(metastore: Metastore, start: bytes) -> _RecordP
 
 async def blobs_of(record: Record, objects: ObjectStore) -> list[BlobRef]:
     """Return the blobs that a record uses, including its part table and the parts in it."""
-    match record:
-        case ObjectRecord():
-            listed = [part.data for part in await parts_of(record, objects)]
-            listed += [ref for ref in (record.data, record.manifest) if ref is not None]
-            return listed
-        case PartRecord() | SnapshotPart():
-            return [record.data]
-        case UploadRecord():
-            return [record.manifest] if record.manifest is not None else []
-        case _:
-            return []
+    content = held_content(record)
+    listed = await read_manifest(content.manifest, objects)
+    return [*(part.data for part in listed), *direct_blobs(content)]
 
 
 async def locate_blobs(

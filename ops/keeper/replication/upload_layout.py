@@ -8,6 +8,9 @@ import msgspec
 
 from gateway.blobs.content.manifest import parts_of
 from gateway.context import Context
+from gateway.metadata.content import (
+    has_uploaded_parts,
+)
 from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.operations.objects.copy_digests import hash_stream
 from gateway.operations.objects.encryption import data_key_for_copy_source
@@ -37,7 +40,7 @@ async def describe_upload(
     """
     if not record.etag_parts:
         return record, ()
-    if not record.is_appended:
+    if has_uploaded_parts(record):
         parts = await parts_of(record, context.objects)
         return record, [UploadPart(each.number, each.size_bytes, each.checksum) for each in parts]
     algorithm = ChecksumAlgorithm(record.checksum.algorithm if record.checksum else "CRC64NVME")

@@ -6,6 +6,10 @@ from enum import Enum
 
 from gateway.blobs.write.staging import geometry_of
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    SingleBlob,
+    content_of,
+)
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRecord, RecordError, decode
 from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.repair.shard_rebuild import RebuildSource, verified_fragments
@@ -56,10 +60,11 @@ def expected_md5(envelope: ShardEnvelope) -> bytes | None:
             return None
     except RecordError:
         return None
-    data = record.data
-    if data is None or data.blob != envelope.blob or record.encryption or record.compression:
+    content = content_of(record) if isinstance(record, ObjectRecord) else record
+    if not isinstance(content, SingleBlob | PartRecord) or record.encryption or content.compression:
         return None
-    if data.size_bytes != record.size_bytes or len(record.etag) != 16:
+    data = content.data
+    if data.blob != envelope.blob or data.size_bytes != record.size_bytes or len(record.etag) != 16:
         return None
     return record.etag
 

@@ -15,9 +15,9 @@ import gateway.blobs.read.reader
 import gateway.blobs.store
 import gateway.operations.objects.get_object
 import ops.keeper.gc.garbage
+import ops.keeper.reencoding.width_restoration
 import ops.keeper.repair.absent_drives
 import ops.keeper.repair.epoch_closing
-import ops.keeper.repair.width_restoration
 import placement.map_changes
 import storage_node.drive.committer
 import storage_node.drive.reader
@@ -31,6 +31,7 @@ from gateway.metadata.objects.read_leases import LongReadTracker
 from ops.keeper.blob_usage import BlobUsage
 from ops.keeper.gc.garbage import GarbageCollector
 from ops.keeper.gc.orphan_search import OrphanSearch
+from ops.keeper.reencoding.width_restoration import WidthRestoration
 from ops.keeper.repair.absent_drives import DriveStateTimer
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes
 from ops.keeper.repair.blob_repair import BlobRepair
@@ -39,7 +40,6 @@ from ops.keeper.repair.ranges.small_blobs import SmallBlobBatch
 from ops.keeper.repair.ranges.terms import RangeLeadership
 from ops.keeper.repair.scan_job import ShardScan
 from ops.keeper.repair.term_fence import LeadershipFence
-from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.processes.keeper_command import ClusterJobs
 from placement.cluster_map import MapDrive
 from placement.codec import CHECKSUM_SIZE_BYTES
@@ -279,7 +279,7 @@ def futile_pass_blocks_width_restoration(world: World) -> None:
         await reencode(self, entry, walk)
 
     WidthRestoration._reencode = waiting
-    ops.keeper.repair.width_restoration.TOO_FEW_DRIVES_RETRY_SECONDS = float("inf")
+    ops.keeper.reencoding.width_restoration.TOO_FEW_DRIVES_RETRY_SECONDS = float("inf")
 
 
 @mutation("a copy of a reduced-width object is queued for re-encoding too", "copies")

@@ -122,7 +122,7 @@ class _Append:
         digests = put.payload.digests(md5=False)
         staged = await self._stage(digests)
         # A manifest is committed in between, so the part's shards cannot travel with the commit.
-        use_carrier = len(self._plan.kept_parts) < appends.INLINE_PARTS_MAX
+        use_carrier = len(self._plan.kept.parts) < appends.INLINE_PARTS_MAX
         record = await commit_blob(
             context.objects,
             staged.blob,
@@ -142,7 +142,7 @@ class _Append:
         if data_key is not None:
             self._salt = context.randomness.token(SALT_SIZE_BYTES)
             cipher = BlobCipher(data_key, self._salt)
-        kept_bytes = self._plan.kept_bytes
+        kept_bytes = self._plan.kept.size_bytes
         merged = await stream_range(
             context, record, kept_bytes, record.size_bytes - kept_bytes, data_key
         )
@@ -204,7 +204,7 @@ class _Append:
         attempts = self._context.metadata.transactions.attempts(S3Error(ErrorCode.SLOW_DOWN))
         while await attempts.next():
             try:
-                if len(record.parts) > appends.INLINE_PARTS_MAX:
+                if len(self._plan.kept.parts) >= appends.INLINE_PARTS_MAX:
                     return await self._commit_with_manifest(record, stored)
                 return await self._commit(
                     record, stored, (), appends.base_writes(record.group, self._plan.base)

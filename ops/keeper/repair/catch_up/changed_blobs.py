@@ -5,22 +5,14 @@ from contextlib import aclosing
 
 from gateway.blobs.errors import ObjectsError
 from gateway.blobs.store import ObjectStore
-from gateway.metadata import keys
-from gateway.metadata.records import ObjectRecord, PartRecord, Record, RecordError, UploadRecord
-from gateway.metadata.snapshots import SnapshotPart
+from gateway.metadata.families import family_of
+from gateway.metadata.records import RecordError
 from ops.keeper.repair.catch_up.records import ChangedBlob
-from ops.keeper.repair.shard_scan import BLOB_SHARING_PREFIXES, blobs_of
+from ops.keeper.repair.shard_scan import blobs_of
 from ops.keeper.tolerant_reads import try_decode
 from placement.metastore.interface import KeyValue, Metastore
 from placement.metastore.transactions import EVERYTHING_AFTER
 from placement.runtime.progress import note_progress
-
-_RECORD_TYPES: tuple[tuple[tuple[bytes, ...], type[Record]], ...] = (
-    ((keys.VERSIONS, *BLOB_SHARING_PREFIXES), ObjectRecord),
-    ((keys.PARTS,), PartRecord),
-    ((keys.UPLOADS,), UploadRecord),
-    ((keys.SNAPSHOT_PARTS,), SnapshotPart),
-)
 
 
 class BlobsUnknown(Exception):
@@ -52,10 +44,9 @@ async def iter_changed_blobs(
 async def _blobs_of_change(
     metastore: Metastore, objects: ObjectStore, kv: KeyValue
 ) -> list[ChangedBlob]:
-    kind = next((kind for prefixes, kind in _RECORD_TYPES if kv.key.startswith(prefixes)), None)
-    if kind is None:
+    if (family := family_of(kv.key)) is None or not family.holds_blobs:
         return []
-    if (record := try_decode(kind, kv)) is None:
+    if (record := try_decode(family.record_type, kv)) is None:
         raise BlobsUnknown("a new record is damaged")
     try:
         refs = await blobs_of(record, objects)

@@ -14,6 +14,10 @@ import msgspec
 
 from gateway.blobs.write.staging import geometry_of
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    SingleBlob,
+    content_of,
+)
 from gateway.metadata.records import BlobRef, ObjectRecord
 from gateway.metadata.transactions.blob_groups import find_used_groups
 from ops.keeper.batches import chunks
@@ -292,7 +296,9 @@ def _decode(shard: ShardId, result: ShardInfo | ShardOutcome) -> ShardEnvelope |
 def _is_described_by(envelope: ShardEnvelope, record: ObjectRecord | None) -> bool:
     """Return whether the record under an envelope's owner key has that envelope's blob as its data."""
     ref = blob_ref_from_envelope(envelope)
-    return record is not None and record.data == ref and record.group == envelope.group
+    if record is None or not isinstance(content := content_of(record), SingleBlob):
+        return False
+    return content.data == ref and record.group == envelope.group
 
 
 def _shard_size_bytes(ref: BlobRef) -> int:

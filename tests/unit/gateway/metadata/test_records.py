@@ -291,14 +291,24 @@ def test_a_plain_object_is_small() -> None:
 def test_compressed_parts_need_the_newest_version_even_if_they_save_nothing() -> None:
     part = PartRef(number=1, data=REF, compression=records.BlobCompression(frame_size_bytes=64))
     record = msgspec.structs.replace(OBJECT, data=None, parts=(part,))
-    assert encode(record)[0] == ObjectRecord.NEWEST_VERSION
+    assert encode(record)[0] == max(ObjectRecord.VERSIONS)
+
+
+def test_a_newer_record_differs_from_a_damaged_one(monkeypatch):
+    body = encode(OBJECT)[1:]
+    with pytest.raises(records.RecordTooNew, match="version 3 needs a later release"):
+        decode(ObjectRecord, b"\x03" + body)
+    with pytest.raises(records.RecordError, match=r"^damaged"):
+        decode(ObjectRecord, b"\x81" + body)
+    monkeypatch.setattr(ObjectRecord, "VERSIONS", (1, 2, 3))
+    assert {decode(ObjectRecord, bytes([version]) + body) for version in (1, 2, 3)} == {OBJECT}
 
 
 def test_newer_or_foreign_record_is_rejected() -> None:
     data = encode(OBJECT)
     for foreign in (
         b"",
-        bytes([ObjectRecord.NEWEST_VERSION + 1]) + data[1:],
+        bytes([max(ObjectRecord.VERSIONS) + 1]) + data[1:],
         data[:-1],
         b"\x01\xc1",
     ):
@@ -321,7 +331,7 @@ def test_a_flipped_bit_raises_only_record_errors() -> None:
 
 def test_fields_from_a_later_minor_release_are_ignored() -> None:
     items = msgspec.msgpack.decode(encode(OBJECT)[1:])
-    extended = bytes([records.VERSION]) + msgspec.msgpack.encode([*items, "new"])
+    extended = bytes([1]) + msgspec.msgpack.encode([*items, "new"])
     assert decode(ObjectRecord, extended) == OBJECT
 
 

@@ -170,12 +170,15 @@ async def test_multipart_object_is_reported_by_its_worst_part() -> None:
     assert kv is not None
     plain = decode(ObjectRecord, kv.value)
     listed = ObjectRecord(
-        owner="1", group=plain.group, size_bytes=1, etag=b"", modified_ms=0, commit_id=b"",
+        owner="1", group=plain.group, size_bytes=3000, etag=b"", modified_ms=0, commit_id=b"",
         manifest=manifest,
     )  # fmt: skip
     key = keys.current_object_key(BucketId(b"f" * 8), b"listed")
     await store.cluster.metastore.txn(Txn((), (Put(key, encode(listed)),)))
     assert await store.all("none") == ([], 1)
+    store.blobs[manifest.blob] = encode_parts(parts[:2])
+    assert [one.key for one in (await store.all("none"))[0]] == ["listed"], "a part is not listed"
+    store.blobs[manifest.blob] = encode_parts(parts)
     store.cluster.wipe(GONE[0], GONE[1])
     assert await store.all("none") == ([], 1)
     for shard in [s for s in store.cluster.node.drives[GONE[2]].shards if s.blob == coded[1].blob]:

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from gateway.domain.notifications import EventCause
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
-from gateway.metadata.records import VERSION
 from gateway.metadata.rewind.replay import KeyReplay
 from ops.admin.bucket_history.activity import Burst, count_changes
 from ops.admin.bucket_history.models import RewindRequest, RewindSettings, RewindTotals
@@ -88,7 +87,7 @@ async def test_only_the_honest_changes_remain(versioning, seed):
     preview = await store.service.preview("bucket", request, "")
     started = await store.service.start("bucket", request)
     (running,) = await store.under(keys.RUNNING_REWINDS)
-    assert running.value[0] != VERSION, "an earlier keeper would undo everybody's changes"
+    assert running.value[0] != 1, "an earlier keeper would undo everybody's changes"
     store.faulty.lost_responses = 0.3
     done = await store.finish(started)
     store.faulty.lost_responses = 0.0

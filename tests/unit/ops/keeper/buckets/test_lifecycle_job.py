@@ -15,7 +15,7 @@ from gateway.metadata.records import BucketRecord
 from ops.config.environment import LIFECYCLE_DAY_SECONDS
 from ops.keeper.buckets import lifecycle_due, lifecycle_pass
 from ops.keeper.buckets.lifecycle import Lifecycle
-from ops.keeper.repair.scheme_change import ObjectReencoder
+from ops.keeper.reencoding.scheme_change import ObjectReencoder
 from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import (

@@ -6,6 +6,9 @@ import msgspec
 import pytest
 
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    content_of,
+)
 from gateway.metadata.multipart.uploads import read_parts
 from gateway.metadata.objects import appends
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef, RecordError, decode, encode
@@ -198,7 +201,7 @@ def test_an_earlier_state_of_an_appended_object_is_no_copy_of_its_record() -> No
         commit_id=b"c" * 8,
         data=first,
     )
-    plan = appends.AppendPlan(5, appends.inline_parts(earlier), 0, earlier)
+    plan = appends.AppendPlan(content_of(earlier), earlier)
     appended = appends.with_appended_part(earlier, plan, PartRef(number=2, data=second))
     value = encode(msgspec.structs.replace(appended, commit_id=b"d" * 8))
     damaged = b"?" + value[1:]

@@ -19,10 +19,10 @@ from gateway.metadata.records import BucketRecord, ObjectRecord, decode
 from gateway.metadata.transactions.blob_groups import claim
 from ops.config.environment import LIFECYCLE_DAY_SECONDS
 from ops.keeper.buckets.lifecycle import Lifecycle
-from ops.keeper.repair import scheme_change
-from ops.keeper.repair.scheme_change import ObjectReencoder
+from ops.keeper.reencoding import object_move
+from ops.keeper.reencoding.scheme_change import ObjectReencoder
+from ops.keeper.reencoding.width_restoration import WidthRestoration
 from ops.keeper.repair.shard_scan import blobs_of
-from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
 from placement.ids import Slot
@@ -423,13 +423,13 @@ async def test_many_parts_move_while_a_drive_is_offline(service: Service) -> Non
     await assert_no_leaks(service)
 
 
-@pytest.mark.parametrize("most", [scheme_change.DAMAGE_MARK_COMPARES_MAX, 1])
+@pytest.mark.parametrize("most", [object_move.DAMAGE_MARK_COMPARES_MAX, 1])
 @pytest.mark.parametrize("which", range(3))
 async def test_transition_is_skipped_if_damage_marks_are_removed_during_the_copy(
     service: Service, monkeypatch: pytest.MonkeyPatch, which: int, most: int
 ) -> None:
     """Removing the last mark of either drive starts a shard scan that would miss the new copy."""
-    monkeypatch.setattr(scheme_change, "DAMAGE_MARK_COMPARES_MAX", most)
+    monkeypatch.setattr(object_move, "DAMAGE_MARK_COMPARES_MAX", most)
     upload = await service.create()
     parts = [(n, await service.part(upload, n, bytes([n]) * 4200)) for n in range(1, 31)]
     await service.complete(upload, parts)

@@ -10,10 +10,14 @@ import msgspec
 
 from gateway.blobs.errors import NotEnoughDrives, ObjectsError
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    content_of,
+    count_linked_parts,
+)
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import ObjectRecord, RecordError, decode
 from ops.keeper.job_status import ReencodingStatus
-from ops.keeper.repair.scheme_change import ObjectReencoder
+from ops.keeper.reencoding.scheme_change import ObjectReencoder
 from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
@@ -102,8 +106,7 @@ class WidthRestoration:
         (current,) = await self._metastore.get_many([record_key])
         settle = (key_unchanged_condition(entry.key, entry.mod_revision),)
         record = None if current is None else decode(ObjectRecord, current.value)
-        # Appended objects keep their width: each version would be rewritten whole for a small part.
-        if current is None or record is None or record.delete_marker or record.linked_parts:
+        if current is None or record is None or await self._keeps_its_width(record):
             await write_if_unchanged(self._metastore, entry, DeleteRange(entry.key))
             return
         scheme = self._scheme_change.scheme_of(record)
@@ -115,3 +118,10 @@ class WidthRestoration:
             return
         found = ObjectEntry(record_key, record, current.mod_revision)
         self.progress.done += await self._scheme_change.reencode_and_swap(found, record, settle)
+
+    async def _keeps_its_width(self, record: ObjectRecord) -> bool:
+        content = content_of(record)
+        # An appended object would be rewritten whole, for the sake of a small part.
+        if record.delete_marker or count_linked_parts(content):
+            return True
+        return content.manifest is not None and await self._scheme_change.has_full_width(record)

@@ -13,9 +13,9 @@ from gateway.blobs.errors import BlobDamaged, NotEnoughDrives, ObjectsError
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, BucketRecord
 from ops.keeper.jobs import BackgroundJobs
-from ops.keeper.repair import width_restoration
-from ops.keeper.repair.scheme_change import ObjectReencoder
-from ops.keeper.repair.width_restoration import TOO_FEW_DRIVES_RETRY_SECONDS, WidthRestoration
+from ops.keeper.reencoding import width_restoration
+from ops.keeper.reencoding.scheme_change import ObjectReencoder
+from ops.keeper.reencoding.width_restoration import TOO_FEW_DRIVES_RETRY_SECONDS, WidthRestoration
 from ops.store.map_store import MapStore
 from placement.errors import MetastoreUnavailable
 from placement.map_changes import mark_out
@@ -228,7 +228,7 @@ async def test_copy_of_a_reduced_width_object_is_restored_too(service: Service) 
     assert not await job.work()
     assert [await width_of(service, key) for key in ("key", "copy")] == [4, 4]
     assert await service.under(keys.REDUCED_WIDTH) == []
-    assert await service.under(keys.BLOB_GROUP_REFERENCES) == []
+    assert len(await service.under(keys.BLOB_GROUP_REFERENCES)) == 1, "they still share their data"
     assert await service.body("copy") == BODY
 
 

@@ -1,0 +1,1 @@
+"""Stores existing objects with another scheme, drive class or compression."""
