@@ -41,6 +41,8 @@
     h/lifecycle                     progress of applying lifecycle rules (…/transitions: of those)
     h/lifecycle/due/<e|t>[<bucket 8>]  when key ranges are due for expirations or transitions
     h/moved/<group 16><target>      the re-encoded copy of a blob group that others still use
+    h/reencode/<r|e>/<bucket 8>     the running or last ended re-encoding of a bucket
+    h/charges                       progress of recounting the sizes of bucket history
     h/usage                         a revision at which the published usage of buckets was correct
     h/existing/<bucket 8><0xfe><id 8>  progress of queueing existing versions for a destination
     h/report/<bucket 8><id>         progress of a configuration's latest S3 Inventory report
@@ -133,6 +135,9 @@ TRANSITION_POSITION = LIFECYCLE + b"/transitions"
 EXPIRATION_SCHEDULE = LIFECYCLE + b"/due/e"
 TRANSITION_SCHEDULE = LIFECYCLE + b"/due/t"
 MOVED_GROUPS = b"h/moved/"
+RUNNING_REENCODINGS = b"h/reencode/r/"
+ENDED_REENCODINGS = b"h/reencode/e/"
+HISTORY_RECOUNT = b"h/charges"
 USAGE_CHECKPOINT = b"h/usage"
 BACKFILLS = b"h/existing/"
 INVENTORY_REPORTS = b"h/report/"
@@ -419,6 +424,10 @@ def group_references_prefix(group: GroupId | bytes) -> bytes:
 def group_reference_key(group: GroupId | bytes, record_key: bytes) -> bytes:
     """Return the key that notes that another object, such as a copy, shares a blob group."""
     return group_references_prefix(group) + record_key
+
+
+def group_of_reference(key: bytes) -> bytes:
+    return key[len(BLOB_GROUP_REFERENCES) :][:_GROUP_ID_SIZE_BYTES]
 
 
 def record_key_of_reference(key: bytes) -> bytes:

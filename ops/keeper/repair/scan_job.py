@@ -600,10 +600,11 @@ class ShardScan:
         findings.misplaced += sum(count_misplaced(view, blob) for blob in others)
         for ref, drives in placed:
             findings.count_blob(ref, ref.m)
-            scan.counter.add_placed(ref, drives)
+            scan.counter.add_placed(ref, drives, is_counted=ref.blob in page.counted)
         for blob in found:
             findings.count_blob(blob.ref, blob.tolerance)
-            scan.counter.add(with_offline_locations(view, blob, awaited))
+            located = with_offline_locations(view, blob, awaited)
+            scan.counter.add(located, is_counted=blob.ref.blob in page.counted)
         for manifest, error in page.unlisted:
             log.info("part table %s cannot be read: %s", manifest.blob.hex(), error)
         for kv in page.damaged:

@@ -1,6 +1,6 @@
 """Lists every blob in the metadata and the locations of its shards, in pages."""
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Mapping, Sequence
 from functools import partial
 from operator import itemgetter
 from typing import NamedTuple
@@ -12,13 +12,15 @@ from gateway.blobs.errors import ObjectsError
 from gateway.blobs.store import ObjectStore
 from gateway.metadata import keys
 from gateway.metadata.content import (
+    NoData,
     SingleBlob,
     content_of,
     direct_blobs,
     inline_blobs,
+    owned_content,
     require_complete,
 )
-from gateway.metadata.families import family_of, held_content
+from gateway.metadata.families import OBJECT_DATA, family_of, held_content
 from gateway.metadata.records import (
     BlobRef,
     ObjectRecord,
@@ -33,7 +35,7 @@ from placement.cluster_map import MapDrive
 from placement.hashing import Placement
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
-from placement.metastore.pages import iter_pages_with_prefix
+from placement.metastore.pages import get_all, iter_pages_with_prefix
 from placement.runtime.supervised_tasks import gather_all
 from storage_node.interface import NodeInterface, ShardHolder
 
@@ -52,7 +54,6 @@ delayed.
 BLOBS_PER_NODE = 64
 LOOKUPS_PER_CALL = 256
 """The number of lookups of one blob on one drive per request to a node."""
-BLOB_SHARING_PREFIXES = (keys.OBJECTS, keys.APPEND_BASES, *keys.HISTORY_RECORD_PREFIXES)
 
 
 class ShardLocation(msgspec.Struct, frozen=True):
@@ -118,17 +119,20 @@ class BlobPage(msgspec.Struct):
     """The blobs of a page of records, and the position of the next page.
 
     `unlisted` holds the part tables that could not be read, and `damaged` the records that could
-    not be decoded.
+    not be decoded. A blob that several records share is in `counted` on only one page of a scan.
     """
 
     next: ScanPosition = ScanPosition()
     refs: list[BlobRef] = msgspec.field(default_factory=list)
+    counted: set[bytes] = msgspec.field(default_factory=set)
     unlisted: list[tuple[BlobRef, Exception]] = msgspec.field(default_factory=list)
     damaged: list[KeyValue] = msgspec.field(default_factory=list)
 
 
-_RecordPages = AsyncIterator[tuple[Sequence[KeyValue], bytes]]
-"""Pages of metadata records, each with the key at which the scan continues."""
+_RecordPages = AsyncIterator[tuple[Sequence[KeyValue], bytes, Container[bytes]]]
+"""Pages of metadata records. Each has the key at which the scan continues, and the keys of the
+records that stand in for the first owner of their blobs.
+"""
 
 
 def blobs_per_lookup(node_count: int) -> int:
@@ -158,10 +162,10 @@ async def scan_blob_pages(
     )
     for step, read in list(enumerate(steps))[start.step :]:
         page, records = BlobPage(), 0
-        async for kvs, key in read(start.key if step == start.step else b""):
+        async for kvs, key, heirs in read(start.key if step == start.step else b""):
             page.next, records = ScanPosition(step, key), records + max(len(kvs), 1)
             for kv in kvs:
-                await _add_blobs(page, kv, objects)
+                await _add_blobs(page, kv, objects, is_heir=kv.key in heirs)
             if max(len(page.refs), records) >= blobs_min:
                 yield page
                 page, records = BlobPage(), 0
@@ -169,18 +173,22 @@ async def scan_blob_pages(
             yield page
 
 
-async def _add_blobs(page: BlobPage, kv: KeyValue, objects: ObjectStore) -> None:
+async def _add_blobs(page: BlobPage, kv: KeyValue, objects: ObjectStore, *, is_heir: bool) -> None:
     family = family_of(kv.key)
     if family is None or (record := try_decode(family.record_type, kv)) is None:
         page.damaged.append(kv)
         return
     content = held_content(record)
     page.refs += direct_blobs(content)
+    is_borrowed = isinstance(record, ObjectRecord) and record.group_owner and not is_heir
+    owned = NoData() if is_borrowed else owned_content(content)
+    page.counted.update([ref.blob for ref in direct_blobs(owned)])
     if isinstance(content, SingleBlob):
         return
     try:
         listed = await read_manifest(content.manifest, objects)
         page.refs += (part.data for part in listed)
+        page.counted.update(part.data.blob for part in listed if owned.manifest)
         require_complete(content, listed + content.parts)
     except ObjectRecordDamaged:
         page.damaged.append(kv)
@@ -194,7 +202,7 @@ async def _pages_with_prefix(
 ) -> _RecordPages:
     async for page in iter_pages_with_prefix(metastore, prefix, page_keys=page_keys, start=start):
         if page.kvs:
-            yield page.kvs, page.kvs[-1].key + b"\x00"
+            yield page.kvs, page.kvs[-1].key + b"\x00", ()
 
 
 async def scan_versions(
@@ -246,10 +254,10 @@ async def _all_versions(metastore: Metastore, start: bytes) -> _RecordPages:
             some = _take_objects_within_part_limit(kvs)
             if is_split := len(some) < len(kvs):
                 start = kvs[len(some)].key[2:]
-                yield some, start
+                yield some, start, ()
                 break
             if some:
-                yield some, some[-1].key[2:] + b"\x00"
+                yield some, some[-1].key[2:] + b"\x00", ()
 
 
 def _take_objects_within_part_limit(kvs: list[KeyValue]) -> list[KeyValue]:
@@ -276,27 +284,45 @@ def _part_count(kv: KeyValue) -> int:
 
 
 async def _objects_sharing_blobs(metastore: Metastore, start: bytes) -> _RecordPages:
-    """Yield pages of current objects that share another's blobs, and of bucket history records.
+    """Yield pages of the records that hold a reference, except most noncurrent versions.
 
     This finds an object that was copied or renamed to a key that the scan had already passed, and
     whose source was deleted. It also finds one that moved into its bucket's history in between,
     and the earlier manifests of appended objects, which only their base records list.
     """
-    async for kvs, end in _pages_with_prefix(
+    group = keys.group_of_reference(start)
+    async for kvs, end, _ in _pages_with_prefix(
         metastore, keys.BLOB_GROUP_REFERENCES, PAGE_REFERENCES, start
     ):
-        named = [(kv.key, keys.record_key_of_reference(kv.key)) for kv in kvs]
-        left = [
-            (reference, key) for reference, key in named if key.startswith(BLOB_SHARING_PREFIXES)
-        ]
+        left, firsts = [], set()
+        for reference in (kv.key for kv in kvs):
+            key = keys.record_key_of_reference(reference)
+            if group != (group := keys.group_of_reference(reference)):
+                firsts.add(key)
+            if family_of(key) == OBJECT_DATA and (
+                key in firsts or not key.startswith(keys.VERSIONS)
+            ):
+                left.append((reference, key))
         while True:
             records = await metastore.get_many([key for _, key in left]) if left else ()
             found = [(pair, kv) for pair, kv in zip(left, records, strict=True) if kv is not None]
             some = _take_objects_within_part_limit([kv for _, kv in found])
             left = [pair for pair, _ in found[len(some) :]]
-            yield some, left[0][0] if left else end
+            heirs = await _find_heirs(metastore, [kv for kv in some if kv.key in firsts])
+            yield some, found[len(some) - 1][0][0] + b"\x00" if left else end, heirs
             if not left:
                 break
+
+
+async def _find_heirs(metastore: Metastore, users: Sequence[KeyValue]) -> set[bytes]:
+    """Return the keys of the records whose blob group no longer has its first owner."""
+    records = {
+        kv.key: one for kv in users if (one := try_decode(ObjectRecord, kv)) and one.group_owner
+    }
+    stored = await get_all(metastore, [record.group_owner for record in records.values()])
+    owners = (try_decode(ObjectRecord, kv) for kv in stored)
+    owned = {owner.group for owner in owners if owner and not owner.group_owner}
+    return {key for key, record in records.items() if record.group not in owned}
 
 
 async def blobs_of(record: Record, objects: ObjectStore) -> list[BlobRef]:

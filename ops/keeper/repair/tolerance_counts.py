@@ -112,20 +112,23 @@ class RedundancyCounter:
         self.is_complete = True
         """Whether `add` has been given every blob so far, so that `schemes` lacks none."""
 
-    def add(self, blob: LocatedBlob) -> None:
-        self._add(blob.ref, self._drive_bitmasks_of(blob))
+    def add(self, blob: LocatedBlob, *, is_counted: bool = True) -> None:
+        """Add a blob. Without `is_counted`, only note that some blob has its drives and scheme."""
+        self._add(blob.ref, self._drive_bitmasks_of(blob), is_counted)
 
-    def add_placed(self, ref: BlobRef, drives: Sequence[MapDrive]) -> None:
+    def add_placed(
+        self, ref: BlobRef, drives: Sequence[MapDrive], *, is_counted: bool = True
+    ) -> None:
         """Count a blob that has one shard on each of the `drives`."""
         bits, mask = self._bits, 0
         for drive in drives:
             mask |= 1 << bits.setdefault(drive.drive_id, len(bits))
-        self._add(ref, DriveMasks(ref.k, mask, ()))
+        self._add(ref, DriveMasks(ref.k, mask, ()), is_counted)
 
-    def _add(self, ref: BlobRef, places: DriveMasks) -> None:
+    def _add(self, ref: BlobRef, places: DriveMasks, is_counted: bool) -> None:
         self._m = max(self._m, ref.m)
         self.schemes.add((ref.k, ref.m, drive_class_of(ref.blob)))
-        one = BlobTotal(1, ref.size_bytes)
+        one = BlobTotal(1, ref.size_bytes) if is_counted else EMPTY_TOTAL
         if places in self.held or len(self.held) < self._sets_max:
             self.held[places] = self.held.get(places, EMPTY_TOTAL).plus(one)
         else:
@@ -141,12 +144,12 @@ class RedundancyCounter:
         mask = sum(1 << bit for drive, bit in self._bits.items() if drive in live)
         offline = len(self._bits) - mask.bit_count()
         totals = dict.fromkeys(range(LOST, self._m + 1), EMPTY_TOTAL)
-        for places, amount in self.held.items():
-            left = places.tolerance(mask)
+        amounts = [(places.tolerance(mask), amount) for places, amount in self.held.items()]
+        amounts += [(max(left - offline, LOST), amount) for left, amount in self.coarse.items()]
+        for left, amount in amounts:
             totals[left] = totals[left].plus(amount)
-        for before, amount in self.coarse.items():
-            left = max(before - offline, LOST)
-            totals[left] = totals[left].plus(amount)
+        for left in {left for left, _ in amounts if not totals[left].blobs}:
+            totals[left] = BlobTotal(1, 0)  # a blob that changed its owner during the scan
         return totals
 
     def totals(self) -> dict[int, tuple[int, int]]:
@@ -350,10 +353,10 @@ class ToleranceCounts:
                     return False
                 repaired = self._request_repairs(found)
                 for ref, drives in (*placed, *repaired.items()):
-                    count.counter.add_placed(ref, drives)
+                    count.counter.add_placed(ref, drives, is_counted=ref.blob in page.counted)
                 for blob in found:
                     if blob.ref not in repaired:
-                        count.counter.add(blob)
+                        count.counter.add(blob, is_counted=blob.ref.blob in page.counted)
                 count.damaged.update(kv.key for kv in page.damaged)
                 # An unreadable part table counts as one lost blob.
                 count.counter.is_complete &= not (page.damaged or page.unlisted)
