@@ -10,7 +10,6 @@ from gateway.blobs.write.hashing import Hashing, NoHashing, hash_in_memory_body
 from gateway.blobs.write.staging import MEMORY_SIZE_BYTES_MAX, StagedBlob
 from gateway.domain.storage.ciphertext import plain_size, stored_size
 from gateway.domain.storage.frames import FrameLayout
-from gateway.domain.storage.write_plan import scheme_for_blob_size
 from gateway.metadata.content import (
     SingleBlob,
 )
@@ -76,9 +75,7 @@ async def stage_body(
         await hash_in_memory_body(digests, data)
         content, compression = data, None
         if may_compress:
-            content, compression = await _compress_if_smaller(
-                data, scheme or objects.schemes.default
-            )
+            content, compression = await _compress_if_smaller(objects, data, scheme)
         stored = content if cipher is None else cipher.encrypt_blob(content)
         blob = await objects.stage_bytes(stored, group=group, scheme=scheme)
         return StagedBody(blob, len(data), compression, len(data) - len(content))
@@ -91,7 +88,25 @@ async def stage_body(
     return StagedBody(blob, size_bytes if cipher is None else plain_size(size_bytes))
 
 
-async def _compress_if_smaller(data: bytes, scheme: Scheme) -> tuple[bytes, BlobCompression | None]:
+def count_sampled_bytes(size_bytes: int) -> int:
+    """Return how much of a body's start decides whether it is compressed."""
+    if size_bytes < COMPRESSED_SIZE_BYTES_MIN:
+        return 0
+    return SAMPLED_START_BYTES if size_bytes > MEMORY_SIZE_BYTES_MAX else size_bytes
+
+
+async def would_compress(
+    objects: ObjectStore, start: bytes, size_bytes: int, scheme: Scheme
+) -> bool:
+    """Return whether `stage_body` compresses a body, given its first `count_sampled_bytes`."""
+    if size_bytes > MEMORY_SIZE_BYTES_MAX:
+        return compressed.looks_compressible(start)
+    return (await _compress_if_smaller(objects, start, scheme))[1] is not None
+
+
+async def _compress_if_smaller(
+    objects: ObjectStore, data: bytes, scheme: Scheme | None
+) -> tuple[bytes, BlobCompression | None]:
     """Return the compressed data if it needs less space on the drives, and otherwise the data.
 
     Data that shrinks only a little can need more, if it is then stored as full copies.
@@ -100,13 +115,15 @@ async def _compress_if_smaller(data: bytes, scheme: Scheme) -> tuple[bytes, Blob
         return data, None
     compression = BlobCompression(frame_size_bytes=compressed.FRAME_SIZE_BYTES)
     frames = await compressed.compress_blob(data, compression.frame_size_bytes)
-    if _bytes_on_drives(len(frames), scheme) >= _bytes_on_drives(len(data), scheme):
+    if _bytes_on_drives(objects, len(frames), scheme) >= _bytes_on_drives(
+        objects, len(data), scheme
+    ):
         return data, None
     return frames, compression
 
 
-def _bytes_on_drives(size_bytes: int, wanted: Scheme) -> int:
-    scheme = scheme_for_blob_size(wanted, size_bytes)
+def _bytes_on_drives(objects: ObjectStore, size_bytes: int, wanted: Scheme | None) -> int:
+    scheme = objects.topology.plans.intended_scheme(size_bytes, wanted)
     return size_bytes * scheme.width // scheme.k
 
 

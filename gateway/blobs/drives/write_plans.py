@@ -40,6 +40,8 @@ class WritePlans:
         self._health = health
         self._writable_counts: Counter[str] = Counter()
         """The number of writable drives that get new shards, by drive class and in total under ""."""
+        self._eligible_counts: Counter[str] = Counter()
+        """The same numbers, if no drive were offline or full."""
         self._uses_drive_classes = False
         self._once_listed: set[Scheme] = set()
         """The schemes that any map has listed since the upgrade was finished."""
@@ -53,6 +55,9 @@ class WritePlans:
         eligible = [drive for drive in cluster.drives if drive_accepts_writes(drive)]
         classes = [drive.drive_class for drive in eligible if drive.slot in writable]
         self._writable_counts = Counter({**Counter(classes), "": len(classes)})
+        self._eligible_counts = Counter(
+            {**Counter(d.drive_class for d in eligible), "": len(eligible)}
+        )
         self._uses_drive_classes = cluster.uses_drive_classes
         if cluster.stored_format >= NEWEST_FORMAT:  # earlier keepers also drop schemes in use
             self._once_listed |= cluster.stored_schemes
@@ -71,6 +76,12 @@ class WritePlans:
         if requested is None or requested.drive_class or not self.is_retired(requested):
             return requested
         return choose_successor(self._health.map, requested)
+
+    def intended_scheme(self, size_bytes: int, scheme: Scheme | None) -> Scheme:
+        """Return the scheme and drive class that a new blob gets while all drives are writable."""
+        cluster = self._health.map
+        wanted = without_retired_class(cluster, scheme or cluster.scheme)
+        return choose_drive_class(cluster, wanted, size_bytes, self._eligible_counts)
 
     def plan_write(
         self, blob: BlobId, size_bytes: int, scheme: Scheme | None = None, *, by_size: bool = True
