@@ -137,8 +137,8 @@ def drain(current: ClusterMap, drive_ids: Collection[DriveId]) -> ClusterMap:
     if left < (stored := current.widest_stored_scheme).width:  # each shard needs its own drive
         raise MapChangeError(
             f"{left} drives would be left, but stored objects or a bucket have scheme {stored}, which"
-            f" needs {stored.width}: add drives first, or change that bucket's scheme and delete or"
-            " rewrite those objects. The keeper notices that at its next count",
+            f" needs {stored.width}: add drives first, or change that bucket's scheme and run"
+            " `ostraka admin bucket reencode`. The keeper notices that at its next count",
             "too_few_drives_for_stored_objects",
             left=left,
             width=stored.width,

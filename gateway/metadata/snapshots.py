@@ -127,6 +127,8 @@ class SnapshotState(Record, frozen=True, kw_only=True):
     size_bytes: int = 0
     log_size_bytes: int = 0
     told: int = 0
+    width: int = 0  # the most shards that one of its parts has
+    previous_width: int = 0
 
     @property
     def is_restorable(self) -> bool:
@@ -223,6 +225,11 @@ def snapshot_age_seconds(state: SnapshotState, now_ms: int) -> float:
     The absolute value is used, so that a clock that ran ahead does not delay the next snapshot.
     """
     return abs(now_ms - state.started_ms) / 1000
+
+
+def are_snapshots_too_wide(state: SnapshotState, width: int) -> bool:
+    """Return whether the kept snapshots would keep a store from shrinking to its scheme's width."""
+    return state.whole and max(state.width, state.previous_width) > width
 
 
 def is_snapshot_due(state: SnapshotState, now_ms: int, every_seconds: float) -> bool:

@@ -35,6 +35,8 @@ _JOB_LABELS: Final = {
     "lifecycle": "lifecycle rules",
     "transitions": "lifecycle transitions",
     "lifecycle-changes": "lifecycle due dates",
+    "history-sizes": "sizes of bucket history",
+    "bucket-re-encoding": "re-encoding of buckets",
     "moved-groups": "clean-up after re-encoding",
     "inventories": "inventory reports",
     "accounting": "bucket sizes",

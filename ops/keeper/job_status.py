@@ -393,6 +393,8 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     transitions: JobStatus | None = None
     lifecycle_changes: JobStatus | None = msgspec.field(default=None, name="lifecycle-changes")
     moved_groups: JobStatus | None = msgspec.field(default=None, name="moved-groups")
+    history_sizes: JobStatus | None = msgspec.field(default=None, name="history-sizes")
+    bucket_reencoding: JobStatus | None = msgspec.field(default=None, name="bucket-re-encoding")
 
     def items(self) -> Iterator[tuple[str, JobStatus]]:
         """Yield the name in JSON and the status of each job that is present."""

@@ -7,6 +7,7 @@ from functools import cached_property
 
 from gateway.metadata import keys
 from ops.config.process_settings import NO_ENCRYPTION, EncryptionSettings
+from ops.keeper.bucket_history.charges import ChargeRecount
 from ops.keeper.bucket_history.job import BucketHistoryJob
 from ops.keeper.bucket_history.rewind import POLL_SECONDS as REWIND_POLL_SECONDS
 from ops.keeper.bucket_history.rewind import Rewinder
@@ -40,6 +41,7 @@ from ops.keeper.metadata_snapshots import SnapshotWriter
 from ops.keeper.notifications.delivery import EventDelivery
 from ops.keeper.notifications.event_targets import EventSender
 from ops.keeper.progress import ProgressEstimates
+from ops.keeper.reencoding.buckets import BucketReencoding
 from ops.keeper.reencoding.moved_groups import MovedGroupCleanup
 from ops.keeper.reencoding.scheme_change import ObjectReencoder
 from ops.keeper.reencoding.width_restoration import WidthRestoration
@@ -154,6 +156,7 @@ class BackgroundJobs:
         self.inventories = InventoryReports(context)
         self.replications = Replicator(context, remote_client_factory(clients.clock))
         self.reencode = WidthRestoration(clients.metastore, recoding, clients.clock)
+        self.bucket_reencoding = BucketReencoding(context, recoding)
         self.last_seen = LastSeenRecorder(
             clients.membership,
             nodes,
@@ -466,7 +469,10 @@ class BackgroundJobs:
         ]
 
     def _bucket_jobs(self) -> list[Job]:
-        history, reports = self.bucket_history, self.inventories
+        history, reports, clients = self.bucket_history, self.inventories, self._clients
+        recount = ChargeRecount(
+            clients.metadata, clients.clock, lambda: bool(history.status().limit_percents)
+        )
         idle_without, with_rate = self._build_idle_check, self._estimates.with_rate
         return [
             Job(
@@ -477,6 +483,22 @@ class BackgroundJobs:
                 cost=Cost.MEDIUM,
                 drop=history.forget,
                 status=history.status,
+            ),
+            Job(
+                "history-sizes",
+                recount.work,
+                every_seconds=1.0,
+                is_idle=idle_without(keys.CHANGE_PAGES),
+                lets_drives_idle=True,
+                election="bucket-history",
+                position=recount.position,
+            ),
+            Job(
+                "bucket-re-encoding",
+                self.bucket_reencoding.work,
+                every_seconds=1.0,
+                is_idle=idle_without(keys.RUNNING_REENCODINGS),
+                stall_factor=WHOLE_BLOB_STALL_FACTOR,
             ),
             Job(
                 "rewinds",

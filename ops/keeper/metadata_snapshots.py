@@ -33,6 +33,7 @@ from gateway.metadata.snapshots import (
     MetadataRebuiltRecord,
     SnapshotPart,
     SnapshotState,
+    are_snapshots_too_wide,
     digest_of,
     encode_changes,
     estimate_changes_size_bytes,
@@ -236,7 +237,8 @@ class SnapshotWriter:
             self._checkpoint_at = -1e9
             await self._save_checkpoint(state, revision, pending)
             return False
-        if is_snapshot_due(state, self._clock.now_ms(), self._every_seconds):
+        is_too_wide = are_snapshots_too_wide(state, self._objects.schemes.default.width)
+        if is_too_wide or is_snapshot_due(state, self._clock.now_ms(), self._every_seconds):
             await self._begin_snapshot(state, revision, gap=False)
             return True
         if await self._prune_expired_snapshots(state):
@@ -300,6 +302,7 @@ class SnapshotWriter:
                 alone=gap,
                 complete_ms=before.logged_ms if before.is_restorable else before.complete_ms,
                 kept=before.kept,
+                previous_width=before.width,
                 told=0 if gap else before.told,
             )
         return state, await self._put_state(state, revision)
@@ -543,7 +546,10 @@ class SnapshotWriter:
         async def publish(made: SnapshotPart, value: bytes, stored: StoredBlob) -> SnapshotState:
             blob = made.data.blob
             changes_before = blob if kind == PART_KIND_CHANGES else state.changes_before
-            new_state = msgspec.structs.replace(after, before=blob, changes_before=changes_before)
+            width = max(after.width, made.data.k + made.data.m)
+            new_state = msgspec.structs.replace(
+                after, before=blob, changes_before=changes_before, width=width
+            )
             compares = (key_unchanged_condition(keys.SNAPSHOT, revision), *stored.compares)
             writes = (Put(key, value), Put(keys.SNAPSHOT, encode(new_state)), *stored.puts)
             if not (await self._metastore.txn(Txn(compares, writes))).succeeded:

@@ -345,6 +345,7 @@ class Buckets:
                 else:
                     operations += (
                         DeleteRange(keys.bucket_quota_key(entry.bucket_id)),
+                        DeleteRange(keys.ENDED_REENCODINGS + entry.bucket_id),
                         DeleteRange(keys.rate_limit_key("bucket", entry.bucket_id.hex())),
                     )
                 if is_counted:

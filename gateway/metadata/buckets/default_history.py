@@ -81,5 +81,6 @@ def build_discard_history_writes(deleted: BucketEntry) -> tuple[Operation, ...]:
     return (
         Put(deleted.key, encode(with_history_settings(deleted.record, keep_seconds=0))),
         DeleteRange(keys.bucket_quota_key(deleted.bucket_id)),
+        DeleteRange(keys.ENDED_REENCODINGS + deleted.bucket_id),
         DeleteRange(keys.rate_limit_key("bucket", deleted.bucket_id.hex())),
     )

@@ -75,18 +75,11 @@ async def _map_range_to_blobs(
     assert data_key is not None or not record.encryption
     while length:
         for part, start, count in await _find_next_parts(context, record, offset, length):
-            yield range_of_part(part, data_key, start, count)
+            cipher = None if data_key is None else BlobCipher(data_key, part.salt)
+            packing = part.compression
+            frames = FrameLayout(part.size_bytes, packing.frame_size_bytes) if packing else None
+            yield BlobRange(part.data, start, count, cipher, frames)
             offset, length = offset + count, length - count
-
-
-def range_of_part(part: PartRef, data_key: bytes | None, offset: int, length: int) -> BlobRange:
-    cipher = None if data_key is None else BlobCipher(data_key, part.salt)
-    frames = (
-        FrameLayout(part.size_bytes, part.compression.frame_size_bytes)
-        if part.compression
-        else None
-    )
-    return BlobRange(part.data, offset, length, cipher, frames)
 
 
 async def _find_next_parts(

@@ -25,6 +25,7 @@ from ops.admin.api import (
     ldap,
     maintenance,
     rate_limits,
+    reencoding,
     targets,
 )
 from ops.admin.api.audited_names import claimed_access_key
@@ -42,6 +43,7 @@ ROUTERS: Final = (
     bucket_changes.router,
     deleted_buckets.router,
     compression.router,
+    reencoding.router,
     ldap.router,
     maintenance.router,
     rate_limits.router,

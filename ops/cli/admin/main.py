@@ -14,6 +14,7 @@ from ops.cli.admin import (
     migrate,
     objects,
     rebuild,
+    reencoding,
     requests,
     schemes,
     speedtest,
@@ -52,6 +53,7 @@ for name, function in (
 
 command(drives.app, "adopt")(adopt.adopt)
 command(limits.bucket_app, "scheme")(schemes.bucket_scheme)
+command(limits.bucket_app, "reencode")(reencoding.reencode_bucket)
 command(limits.bucket_app, "history")(history.bucket_history)
 command(limits.bucket_app, "rewind")(rewind.rewind_bucket)
 command(limits.bucket_app, "purge")(history.purge_key)

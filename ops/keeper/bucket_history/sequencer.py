@@ -23,6 +23,7 @@ from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.snapshots import MetadataRebuiltRecord
 from gateway.metadata.store import Metadata
 from ops.keeper.batches import run_concurrently
+from ops.keeper.bucket_history.charges import ChargeFinder
 from ops.keeper.bucket_history.head_updates import (
     CONCURRENT_BUCKETS,
     HeadChanged,
@@ -187,6 +188,7 @@ class Sequencer:
         self, writer: HeadWriter, pending: Sequence[KeyValue], read: PendingBatch
     ) -> None:
         changes = tuple(change for kv in pending for change in _decode_pending(kv))
+        changes = await ChargeFinder(self._metastore).with_charges(writer.bucket_id, changes)
         latest = max(writer.head.latest, *((each.generation, each.time_us) for each in changes))
         page = ChangePage(latest=latest, sequenced_us=self._clock.now_ns() // 1000, changes=changes)
         end = writer.head.next_number + len(changes)
