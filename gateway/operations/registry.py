@@ -32,11 +32,11 @@ from gateway.operations.objects import (
     get_object,
     lock,
     post_object,
+    put_object,
     rename,
     snowball,
     tagging,
 )
-from gateway.operations.objects.append import operation as append
 
 OPERATIONS: tuple[Operation, ...] = (
     *buckets.OPERATIONS,
@@ -45,7 +45,7 @@ OPERATIONS: tuple[Operation, ...] = (
     *public_access.OPERATIONS,
     *ownership.OPERATIONS,
     *listing.OPERATIONS,
-    *append.OPERATIONS,
+    *put_object.OPERATIONS,
     *snowball.OPERATIONS,
     *get_object.OPERATIONS,
     *copy_object.OPERATIONS,

@@ -68,8 +68,9 @@ from gateway.operations.objects.headers import (
     parse_write_conditions,
     quoted_etag,
 )
-from gateway.operations.objects.lock_headers import resolve_imported_lock, resolve_upload_lock
+from gateway.operations.objects.lock_headers import resolve_upload_lock
 from gateway.operations.objects.versions import version_headers, written_version_id
+from gateway.operations.objects.write_rules import WriteRules, write_rules_for
 from gateway.s3.addressing import object_url
 from gateway.s3.checksums import (
     ALGORITHM_BY_ELEMENT,
@@ -175,6 +176,10 @@ def _parse_object_size(headers: Mapping[str, str]) -> int | None:
 # Validation
 
 
+def _rules_of(params: CompleteUploadInput) -> WriteRules:
+    return write_rules_for(params.cause.imported, params.cause.replica)
+
+
 def assemble_object_from_parts(
     params: CompleteUploadInput, upload: UploadRecord, entries: Sequence[PartEntry]
 ) -> AssembledObject:
@@ -186,7 +191,7 @@ def assemble_object_from_parts(
         entry.number: UploadedPart(entry.record.etag, entry.record.size_bytes) for entry in entries
     }
     problem = check_part_list(params.listed, stored_parts)
-    keeps_small_parts = isinstance(problem, PartTooSmall) and params.cause.imported is not None
+    keeps_small_parts = isinstance(problem, PartTooSmall) and _rules_of(params).allows_small_parts
     if problem is not None and not keeps_small_parts:
         raise _part_list_error(problem, params)
     by_number = {entry.number: entry for entry in entries}
@@ -337,9 +342,9 @@ async def _complete_upload(context: Context, request: S3Request) -> S3Response:
                 params.encryption,
                 checksummed=bool(upload.record.checksum_algorithm),
             )
-        if params.cause.imported is not None:
+        if (rules := _rules_of(params)).keeps_lock:
             target = params.target
-            resolve_imported_lock(bucket, UNLOCKED, target.principal, target.key, context.clock)
+            rules.resolve_lock(bucket, UNLOCKED, target.principal, target.key, context.clock)
         state, is_same_request = upload.record.state, upload.record.token == params.token
         if state == DONE:
             result = upload.record.result
@@ -421,7 +426,7 @@ async def _commit_assembled_object(
     commit_id = context.randomness.token(8)
     table = encode_parts(assembly.parts)
     stamp = context.metadata.versions.next_version_stamp(bucket, previous)
-    if params.cause.imported is None:
+    if not _rules_of(params).keeps_lock:
         lock = resolve_upload_lock(bucket.record, upload.record, context.clock)
     else:
         lock = ObjectLock(upload.record.retention, upload.record.hold)

@@ -43,13 +43,11 @@ from gateway.operations.objects.headers import (
 from gateway.operations.objects.lock_headers import (
     parse_lock_headers,
     require_checksum_if_locked,
-    resolve_imported_lock,
     resolve_upload_lock,
-    resolve_version_lock,
-    without_expired_retention,
 )
-from gateway.operations.objects.put_object import check_object_size, get_payload
+from gateway.operations.objects.object_writes import check_object_size, get_payload
 from gateway.operations.objects.tag_headers import parse_tagging_header
+from gateway.operations.objects.write_rules import write_rules_for
 from gateway.operations.storage_class import parse_storage_class, resolve_storage
 from gateway.s3.checksums import (
     ChecksumAlgorithm,
@@ -82,13 +80,9 @@ async def _create_upload(context: Context, request: S3Request) -> S3Response:
     encryption_key = await new_encryption_key(context, parse_encryption_headers(request), bucket)
     encryption = b"" if encryption_key is None else encryption_key.encoded
     now_ms = context.clock.now_ms()
-    if source_version:
-        lock = without_expired_retention(lock, context.clock.machine_ms())
-    # Validate the lock before any parts are sent.
-    if imported is not None:
-        resolve_imported_lock(bucket, lock, principal, key, context.clock)
-    else:
-        resolve_version_lock(bucket.record, lock, context.clock)
+    rules = write_rules_for(imported, source_version or None)
+    lock = rules.requested_lock(lock, context.clock)
+    rules.resolve_lock(bucket, lock, principal, key, context.clock)  # fails before parts are sent
     ownership = await new_object_ownership(context, bucket, principal, acl)
     upload_id = uploads.new_upload_id(now_ms, context.randomness)
     record = UploadRecord(

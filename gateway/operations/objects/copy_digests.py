@@ -8,7 +8,7 @@ from gateway.blobs.write.hashing import INLINE_SIZE_BYTES_MAX
 from gateway.context import Context
 from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.operations.objects.encryption import has_md5_etag
-from gateway.operations.objects.put_object import OBJECT_SIZE_BYTES_MAX, build_checksum_record
+from gateway.operations.objects.object_writes import OBJECT_SIZE_BYTES_MAX, build_checksum_record
 from gateway.operations.objects.ranges import PaceStream, stream_range
 from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, Digests
 from gateway.s3.message import ResponseStream

@@ -33,7 +33,7 @@ from gateway.operations.objects.encryption import (
     generate_encryption_key,
     resolve_encryption,
 )
-from gateway.operations.objects.put_object import OBJECT_SIZE_BYTES_MAX, build_checksum_record
+from gateway.operations.objects.object_writes import OBJECT_SIZE_BYTES_MAX, build_checksum_record
 from gateway.operations.objects.ranges import PaceStream, stream_range
 from gateway.operations.storage_class import source_uses_same_scheme
 from gateway.s3.checksums import ChecksumAlgorithm, Digests
@@ -77,6 +77,8 @@ async def plan_copy(
     source: ObjectRecord,
     entry: BucketEntry,
     storage: StorageChoice,
+    *,
+    may_share: bool = True,
 ) -> CopyPlan:
     """Decide whether a copy shares the source's blobs or rewrites them, and obtain the keys.
 
@@ -91,7 +93,7 @@ async def plan_copy(
     ) or await source_uses_same_scheme(context, storage, source)
     decryption_key = await data_key_for_copy_source(context, source.encryption, requested)
     settings = resolve_encryption(context, requested, entry)
-    if shares and has_same_encryption(decode_envelope(source.encryption), settings):
+    if shares and may_share and has_same_encryption(decode_envelope(source.encryption), settings):
         return CopyPlan(decryption_key, None, rewrites=False)
     if is_too_large:
         raise invalid_request(

@@ -24,10 +24,14 @@ from gateway.domain.object_lock import ObjectLock
 from gateway.domain.storage_classes import StorageChoice
 from gateway.domain.tags import Tags
 from gateway.domain.versions import format_version_id
+from gateway.metadata.content import (
+    Appended,
+    content_of,
+)
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import CommitPreconditionFailed, PreconditionFailed
 from gateway.metadata.objects.preconditions import check_write_conditions
-from gateway.metadata.records import Checksum, ObjectRecord
+from gateway.metadata.records import BlobRef, Checksum, ObjectRecord
 from gateway.metadata.transactions.blob_groups import group_owner_of_copy
 from gateway.operation import (
     Operation,
@@ -65,6 +69,7 @@ from gateway.operations.objects.headers import (
     quoted_etag,
 )
 from gateway.operations.objects.lock_headers import parse_lock_headers, resolve_version_lock
+from gateway.operations.objects.object_writes import OBJECT_SIZE_BYTES_MAX
 from gateway.operations.objects.ranges import build_copy_pacer
 from gateway.operations.objects.tag_headers import parse_tags_for_copy
 from gateway.operations.objects.versions import (
@@ -235,8 +240,9 @@ async def _copy_object(
     context: Context, copy: CopyObjectInput, announce: EarlyHeadersCallback
 ) -> S3Response:
     attempts = Attempts(S3Error(ErrorCode.OPERATION_ABORTED), limit=5)
+    may_share, first_state, checked = True, None, set[BlobRef]()
     while await attempts.next():
-        found = await _find_source_of_tags(context, copy)
+        found, first_state = first_state or await _find_source_of_tags(context, copy), None
         entry, previous = await context.metadata.lookup(copy.bucket, copy.key, copy.principal)
         _reject_unchanged_copy(context, copy, entry)
         source_bucket, source = found or await find_copy_source(
@@ -246,7 +252,9 @@ async def _copy_object(
             await _authorize_tag_copy(context, copy, source_bucket, source, entry)
         check_write_conditions(copy.conditions, entry.object_key(copy.key), previous)
         storage = resolve_storage(context, entry, copy.storage_class)
-        plan = await plan_copy(context, copy.encryption, source.record, entry, storage)
+        plan = await plan_copy(
+            context, copy.encryption, source.record, entry, storage, may_share=may_share
+        )
         record = await _build_record(context, copy, source, entry, previous, plan, storage)
         announce(_build_response_headers(copy, entry, source, record))
         pace = build_copy_pacer(copy.throttle, source_bucket)
@@ -268,7 +276,8 @@ async def _copy_object(
                 record = msgspec.structs.replace(record, **digests._asdict())
                 # The data may not have been read, so check that its shards exist before committing.
                 blobs = await body_blobs(source.record, context.objects)
-                await context.objects.require_shards(blobs)
+                await context.objects.require_shards([ref for ref in blobs if ref not in checked])
+                checked.update(blobs)
                 committed = await context.metadata.commits.commit(
                     entry,
                     entry.object_key(copy.key),
@@ -279,6 +288,9 @@ async def _copy_object(
                     cause=copy.cause,
                 )
         except (CommitPreconditionFailed, BlobDamaged) as error:
+            if may_share and _is_log_to_rewrite(source, entry.object_key(copy.key)):
+                may_share, first_state = False, (source_bucket, source)
+                continue
             # Retry if the source was replaced or deleted concurrently. Otherwise its data is
             # unreadable.
             _, reread = await find_copy_source(context, copy.source, copy.principal)
@@ -286,6 +298,17 @@ async def _copy_object(
                 raise
             continue
         return _encode_response(committed, _build_response_headers(copy, entry, source, committed))
+
+
+def _is_log_to_rewrite(source: ObjectEntry, destination_key: bytes) -> bool:
+    """Return whether to store a source's data again, because sharing needs it to stay unchanged.
+
+    A growing log never does. A copy onto itself must still fail, or it would drop the new appends.
+    """
+    is_log = (
+        isinstance(content_of(source.record), Appended) and source.record_key != destination_key
+    )
+    return is_log and source.record.size_bytes <= OBJECT_SIZE_BYTES_MAX
 
 
 async def _find_source_of_tags(

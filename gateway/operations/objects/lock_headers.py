@@ -2,14 +2,11 @@
 
 from collections.abc import Mapping
 
-from gateway.authorization import access_denied, is_action_allowed
 from gateway.domain.object_lock import MODES, UNLOCKED, ObjectLock, Retention, default_retention
-from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord, UploadRecord
 from gateway.operations.objects.headers import Headers
 from gateway.s3.errors import invalid_argument, invalid_request
 from gateway.s3.headers import format_iso8601, parse_iso8601
-from gateway.s3.message import Principal
 from placement.runtime.clock import Clock
 
 LOCK_MODE_HEADER = "x-amz-object-lock-mode"
@@ -70,29 +67,6 @@ def resolve_version_lock(bucket: BucketRecord, requested: ObjectLock, clock: Clo
 
 def _default_retention(bucket: BucketRecord, clock: Clock) -> Retention | None:
     return default_retention(bucket.lock_default, clock.lock_start_ms(clock.now_ms()))
-
-
-def without_expired_retention(lock: ObjectLock, now_ms: int) -> ObjectLock:
-    """Return a replica's lock without a retention that has ended, which MinIO still sends."""
-    if lock.retention is None or lock.retention[1] > now_ms:
-        return lock
-    return ObjectLock(None, lock.legal_hold)
-
-
-def resolve_imported_lock(
-    entry: BucketEntry, requested: ObjectLock, principal: Principal, key: str, clock: Clock
-) -> ObjectLock:
-    """Return the lock for an imported version, which may have expired and gets no default.
-
-    Avoiding the bucket's default retention requires the permission to set a retention.
-    """
-    if not entry.record.object_lock:
-        return resolve_version_lock(entry.record, requested, clock)
-    if entry.record.lock_default and not is_action_allowed(
-        principal, entry, "s3:PutObjectRetention", key
-    ):
-        raise access_denied()
-    return requested
 
 
 def require_checksum_if_locked(

@@ -37,7 +37,7 @@ from gateway.operations.objects.lock_headers import (
     require_checksum_if_locked,
     resolve_version_lock,
 )
-from gateway.operations.objects.put_object import (
+from gateway.operations.objects.object_writes import (
     OBJECT_SIZE_BYTES_MAX,
     ObjectWrite,
     commit_object,

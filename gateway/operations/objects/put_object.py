@@ -1,4 +1,4 @@
-"""PutObject of a whole object, and helpers shared with the other operations that write one."""
+"""PutObject, which appends to an object if it has `x-amz-write-offset-bytes`."""
 
 from collections.abc import Awaitable
 from functools import lru_cache
@@ -6,79 +6,68 @@ from typing import Final
 
 import msgspec
 
-from gateway.blobs.content.body_staging import StagedBody, stage_body
-from gateway.blobs.write.commit import commit_blob
+from gateway.blobs.content.body_staging import stage_body
 from gateway.context import Context
-from gateway.domain.conditions import WriteConditions
 from gateway.domain.encryption import EncryptionError
-from gateway.domain.notifications import EventCause
-from gateway.domain.object_lock import UNLOCKED, ObjectLock
-from gateway.domain.quotas import ZERO_USAGE, UsageAmount
-from gateway.domain.storage_classes import StorageChoice
-from gateway.domain.tags import Tags
-from gateway.domain.versions import ENABLED
+from gateway.domain.object_lock import UNLOCKED
 from gateway.kms.interface import KeyServiceError
-from gateway.metadata.content import (
-    with_content,
-)
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
     MetadataError,
     NewKeyPredictionFailed,
+    PreconditionFailed,
 )
 from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.record_authorization import check_object_access
-from gateway.metadata.records import BlobRef, Checksum, ObjectRecord
-from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.operation import (
+    Operation,
+    ResourceKind,
+    RouteMatch,
     build_event_cause,
     get_principal,
 )
 from gateway.operations.acl_grants import (
-    ObjectOwnership,
-    RequestedAcl,
     default_ownership,
     new_object_ownership,
     parse_acl_headers,
 )
+from gateway.operations.objects.append import rules
+from gateway.operations.objects.append.operation import Append
 from gateway.operations.objects.encryption import (
-    ObjectEncryptionKey,
-    RequestedEncryption,
-    encryption_headers,
     new_encryption_key,
     parse_encryption_headers,
 )
-from gateway.operations.objects.expiration import expiration_headers
 from gateway.operations.objects.headers import (
     ObjectHeaders,
-    checksum_headers,
     parse_object_headers,
     parse_write_conditions,
-    quoted_etag,
 )
 from gateway.operations.objects.lock_headers import (
     parse_lock_headers,
     require_checksum_if_locked,
-    resolve_imported_lock,
-    resolve_version_lock,
-    without_expired_retention,
+)
+from gateway.operations.objects.object_writes import (
+    CREATED_EVENT,
+    ObjectWrite,
+    PutObjectInput,
+    check_object_size,
+    commit_object,
+    estimate_put_usage,
+    get_payload,
+    put_response,
 )
 from gateway.operations.objects.tag_headers import parse_tagging_header
-from gateway.operations.objects.versions import VERSION_ID, written_version_id
-from gateway.operations.storage_class import parse_storage_class, resolve_storage
-from gateway.s3.checksums import ALGORITHM_BY_HEADER, ChecksumAlgorithm, ChecksumType, Digests
-from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import Principal, S3Request, S3Response
-from gateway.s3.payload import Payload
+from gateway.operations.storage_class import STORAGE_CLASS, parse_storage_class, resolve_storage
+from gateway.s3.checksums import ALGORITHM_BY_HEADER, ChecksumAlgorithm
+from gateway.s3.errors import ErrorCode, S3Error, invalid_request
+from gateway.s3.message import S3Request, S3Response
 
 OPTIMISTIC_SIZE_BYTES_MAX = 64 << 10
 """Maximum size of a PUT that assumes its key is new and skips the metadata read.
 
 Larger bodies gain little from skipping the read, and lose more if the write is repeated.
 """
-OBJECT_SIZE_BYTES_MAX = 5 << 30
-"""Maximum body size of a single PUT. Source: S3 User Guide, "Uploading objects"."""
-CREATED_EVENT: Final = "ObjectCreated:Put"
+_OBJECT_SIZE_HEADER = "x-amz-object-size"
 _BASIC_HEADERS: Final = frozenset(
     {
         *("accept", "accept-encoding", "authorization", "connection", "content-length"),
@@ -94,65 +83,6 @@ Nearly all requests have only these headers, so the decoder can skip looking for
 """
 
 
-class PutObjectInput(msgspec.Struct, frozen=True, gc=False):
-    """Input of PutObject."""
-
-    bucket: str
-    key: str
-    principal: Principal
-    cause: EventCause
-    payload: Payload
-    headers: ObjectHeaders
-    conditions: WriteConditions | None
-    tags: Tags
-    lock: ObjectLock
-    acl: RequestedAcl | None = None
-    encryption: RequestedEncryption | None = None
-    storage_class: str = ""
-
-
-class ObjectWrite(msgspec.Struct, frozen=True, gc=False):
-    """The destination and attributes of an object that is being written.
-
-    `previous` is the object that the key held when the request began. `lock` is the Object Lock
-    state of the new version.
-    """
-
-    entry: BucketEntry
-    previous: ObjectEntry | None
-    key: str
-    cause: EventCause
-    access: ObjectOwnership
-    headers: ObjectHeaders
-    conditions: WriteConditions | None
-    tags: Tags
-    lock: ObjectLock
-    encryption_key: ObjectEncryptionKey | None = None
-    storage: StorageChoice = StorageChoice()
-    presumed: bool = False
-    """Whether the write skipped its metadata read, using the cached bucket and assuming a new
-    key.
-    """
-
-
-def check_object_size(payload: Payload, size_bytes_max: int = OBJECT_SIZE_BYTES_MAX) -> None:
-    """Raise EntityTooLarge if the body of an object or part exceeds its limit."""
-    if payload.size_bytes > size_bytes_max:
-        raise S3Error(
-            ErrorCode.ENTITY_TOO_LARGE,
-            details={
-                "ProposedSize": str(payload.size_bytes),
-                "MaxSizeAllowed": str(size_bytes_max),
-            },
-        )
-
-
-def get_payload(request: S3Request) -> Payload:
-    """Return the `Payload` that the pipeline attached to the request."""
-    assert isinstance(request.body, Payload)
-    return request.body
-
-
 def decode_put_object(request: S3Request) -> PutObjectInput:
     assert request.bucket is not None
     assert request.key is not None
@@ -165,6 +95,7 @@ def decode_put_object(request: S3Request) -> PutObjectInput:
         return PutObjectInput(
             request.bucket, request.key, principal, cause, payload, headers, None, (), UNLOCKED
         )
+    names_class = STORAGE_CLASS in request.headers
     return PutObjectInput(
         request.bucket,
         request.key,
@@ -177,7 +108,7 @@ def decode_put_object(request: S3Request) -> PutObjectInput:
         parse_lock_headers(request.headers),
         parse_acl_headers(request.headers, request.query),
         encryption=parse_encryption_headers(request),
-        storage_class=parse_storage_class(request.headers),
+        storage_class=parse_storage_class(request.headers) if names_class else None,
     )
 
 
@@ -185,29 +116,6 @@ def decode_put_object(request: S3Request) -> PutObjectInput:
 def _basic_object_headers(content_type: str) -> ObjectHeaders:
     """Return the headers to store for an object whose request sets only a content type."""
     return parse_object_headers({"content-type": content_type} if content_type else {})
-
-
-def build_checksum_record(digests: Digests) -> Checksum | None:
-    """Return the full-object checksum record for the digests, or None without an algorithm."""
-    value = digests.checksum
-    if digests.algorithm is None or value is None:
-        return None
-    return Checksum(algorithm=digests.algorithm.text, type=ChecksumType.FULL_OBJECT, value=value)
-
-
-def estimate_put_usage(
-    entry: BucketEntry, previous: ObjectEntry | None, size_bytes: int
-) -> UsageAmount:
-    """Estimate the quota usage that a PUT adds to its bucket, before its body is received.
-
-    The estimate is zero if the write may replace a null version that has not been read.
-    """
-    growth, versioning = UsageAmount(size_bytes, 1), entry.record.versioning
-    if versioning == ENABLED or (previous is None and not versioning):
-        return growth
-    if previous is None or previous.record.version_id:
-        return ZERO_USAGE
-    return growth.minus(UsageAmount(previous.record.size_bytes, 1))
 
 
 async def put_object(context: Context, put: PutObjectInput) -> S3Response:
@@ -260,20 +168,13 @@ async def _write_object(
 ) -> S3Response:
     if put.conditions is not None:  # fail before the body is received
         check_write_conditions(put.conditions, entry.object_key(put.key), previous)
-    storage = resolve_storage(context, entry, put.storage_class)
+    storage = resolve_storage(context, entry, put.storage_class or "")
     if context.metadata.quotas.active:
         context.metadata.quotas.require_room(
             entry, estimate_put_usage(entry, previous, put.payload.size_bytes)
         )
-    if put.cause.imported is None:
-        lock = put.lock
-        if put.cause.replica is not None:
-            lock = without_expired_retention(lock, context.clock.machine_ms())
-        lock = resolve_version_lock(entry.record, lock, context.clock)
-    else:
-        lock = resolve_imported_lock(entry, put.lock, put.principal, put.key, context.clock)
-    # An import or a replicating MinIO server sends a checksum only if the original upload had one.
-    if entry.record.object_lock and put.cause.replica is None and put.cause.imported is None:
+    lock = put.rules.resolve_lock(entry, put.lock, put.principal, put.key, context.clock)
+    if entry.record.object_lock and put.rules.needs_checksum_if_locked:
         require_checksum_if_locked(lock, "Put Object", has_checksum=put.payload.has_md5_or_checksum)
     access = default_ownership(entry, put.principal)
     if put.acl is not None:
@@ -324,75 +225,48 @@ async def _write_object(
     return put_response(entry, put.key, record, record.checksum)
 
 
-def put_response(
-    entry: BucketEntry, key: str, record: ObjectRecord, checksum: Checksum | None
-) -> S3Response:
-    """Build the response to a PutObject. `checksum` is that of the request's body."""
-    headers = [("ETag", quoted_etag(record)), *checksum_headers(checksum)]
-    if record.encryption:
-        headers += encryption_headers(record.encryption, created=True)
-    if record.version_id:
-        headers.append((VERSION_ID, written_version_id(record)))
-    if entry.lifecycle:
-        headers += expiration_headers(entry, key, record)
-    return S3Response(200, headers)
+def _put_or_append(context: Context, request: S3Request) -> Awaitable[S3Response]:
+    put = decode_put_object(request)
+    offset = request.headers.get(rules.WRITE_OFFSET_HEADER)
+    if offset is None:
+        return put_object(context, put)
+    return _append_object(context, put, rules.parse_write_offset(offset))
 
 
-async def commit_object(
-    context: Context, upload: ObjectWrite, staged: StagedBody, digests: Digests
-) -> ObjectRecord:
-    """Store a verified body durably and then commit its record. This consumes `staged`."""
-    entry = upload.entry
-    record_key = entry.object_key(upload.key)
-    checksum = build_checksum_record(digests)
-    encryption_key = upload.encryption_key
-    etag = (
-        digests.md5
-        if encryption_key is None or encryption_key.has_md5_etag
-        else context.randomness.token(16)
+async def _append_object(context: Context, put: PutObjectInput, offset: int) -> S3Response:
+    if not put.rules.may_append:
+        raise invalid_request("A replica or an imported version cannot be an append.")
+    entry, previous = await context.metadata.lookup(put.bucket, put.key, put.principal)
+    if previous is None and not offset:
+        check_write_conditions(put.conditions, entry.object_key(put.key), None)
+        response = await _create_object(context, put)
+    else:
+        previous = rules.require_appendable(put, offset, entry, previous)
+        response = await Append(context, put, entry, previous).run()
+    size_bytes = offset + put.payload.size_bytes
+    response.headers = [*response.headers, (_OBJECT_SIZE_HEADER, str(size_bytes))]
+    return response
+
+
+async def _create_object(context: Context, put: PutObjectInput) -> S3Response:
+    """Write a new object for an append at offset 0. It fails if another write creates it first."""
+    if_absent = msgspec.structs.replace(
+        put, conditions=parse_write_conditions({"if-none-match": "*"})
     )
-    now_ms = context.clock.now_ms()
-    commit_id = context.randomness.token(8)
-    stamp = context.metadata.versions.next_version_stamp(entry, upload.previous)
+    try:
+        return await put_object(context, if_absent)
+    except PreconditionFailed:
+        if put.conditions is not None:
+            raise
+        raise S3Error(ErrorCode.INVALID_WRITE_OFFSET) from None
 
-    def build(ref: BlobRef) -> ObjectRecord:
-        record = ObjectRecord(
-            owner=upload.access.owner,
-            group=ref.blob,
-            size_bytes=staged.size_bytes,
-            etag=etag,
-            modified_ms=now_ms,
-            commit_id=commit_id,
-            checksum=checksum,
-            content_type=upload.headers.content_type,
-            headers=upload.headers.headers,
-            metadata=upload.headers.metadata,
-            storage_class=upload.storage.storage_class,
-            scheme=upload.storage.recorded_scheme,
-            tags=upload.tags,
-            version_id=stamp.version_id,
-            order=stamp.order,
-            retention=upload.lock.retention,
-            legal_hold=upload.lock.is_held,
-            hold_lifted=upload.lock.is_legal_hold_lifted,
-            encryption=b"" if encryption_key is None else encryption_key.encoded,
-            acl=upload.access.grants,
-        )
-        return with_content(record, staged.as_content(ref))
 
-    def publish(record: ObjectRecord, value: bytes, stored: StoredBlob) -> Awaitable[ObjectRecord]:
-        return context.metadata.commits.commit(
-            entry,
-            record_key,
-            record,
-            value=value,
-            stored=stored,
-            previous=upload.previous,
-            conditions=upload.conditions,
-            presumed=upload.presumed,
-            cause=upload.cause,
-        )
-
-    return await commit_blob(
-        context.objects, staged.blob, record_key, build, publish, use_carrier=True
-    )
+OPERATIONS: tuple[Operation, ...] = (
+    Operation(
+        name="PutObject",
+        match=RouteMatch("PUT", ResourceKind.OBJECT),
+        permission="s3:PutObject",
+        handle=_put_or_append,
+        length_required=True,
+    ),
+)

@@ -17,7 +17,7 @@ from gateway.operations.objects.encryption import (
 )
 from gateway.operations.objects.headers import parse_object_headers
 from gateway.operations.objects.lock_headers import resolve_version_lock
-from gateway.operations.objects.put_object import CREATED_EVENT, ObjectWrite, commit_object
+from gateway.operations.objects.object_writes import CREATED_EVENT, ObjectWrite, commit_object
 from gateway.operations.storage_class import resolve_storage
 from gateway.s3.checksums import ChecksumAlgorithm, Digests
 

@@ -19,13 +19,8 @@ from gateway.operation import Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.error_map import to_s3_error
 from gateway.operations.objects.copy_object import COPY_SOURCE_HEADER
 from gateway.operations.objects.held_bodies import spool_verified_body
-from gateway.operations.objects.put_object import (
-    PutObjectInput,
-    check_object_size,
-    decode_put_object,
-    get_payload,
-    put_object,
-)
+from gateway.operations.objects.object_writes import PutObjectInput, check_object_size, get_payload
+from gateway.operations.objects.put_object import decode_put_object, put_object
 from gateway.s3.archives import ArchiveEntry, read_entries
 from gateway.s3.decompression import open_decompressed
 from gateway.s3.errors import ErrorCode, S3Error

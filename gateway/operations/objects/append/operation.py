@@ -1,4 +1,4 @@
-"""The PutObject operation, which appends to an object if it has `x-amz-write-offset-bytes`."""
+"""Stores the data of an append, and commits the longer object."""
 
 from collections.abc import Awaitable, Sequence
 from functools import partial
@@ -15,72 +15,29 @@ from gateway.context import Context
 from gateway.domain.storage.write_plan import choose_append_scheme
 from gateway.domain.storage_classes import scheme_from_record
 from gateway.metadata.entries import BucketEntry, ObjectEntry
-from gateway.metadata.errors import CommitPreconditionFailed, PreconditionFailed
+from gateway.metadata.errors import CommitPreconditionFailed
 from gateway.metadata.objects import appends
-from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.objects.read_leases import ending_read
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef
 from gateway.metadata.transactions.blob_groups import group_unclaimed_compare
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.operation import Operation, ResourceKind, RouteMatch
 from gateway.operations.objects.append import rules
-from gateway.operations.objects.headers import parse_write_conditions
 from gateway.operations.objects.lock_headers import require_checksum_if_locked, resolve_version_lock
-from gateway.operations.objects.put_object import (
+from gateway.operations.objects.object_writes import (
     PutObjectInput,
     build_checksum_record,
-    decode_put_object,
     estimate_put_usage,
-    put_object,
     put_response,
 )
 from gateway.operations.objects.ranges import stream_range
 from gateway.s3.checksums import Digests
-from gateway.s3.errors import ErrorCode, S3Error, invalid_request
-from gateway.s3.message import S3Request, S3Response
+from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.message import S3Response
 from placement.cluster_map import EXTENDED_OBJECTS_FORMAT
 from placement.metastore.interface import Compare, Put, key_unchanged_condition
 
-_OBJECT_SIZE_HEADER = "x-amz-object-size"
 
-
-def _put_or_append(context: Context, request: S3Request) -> Awaitable[S3Response]:
-    put = decode_put_object(request)
-    offset = request.headers.get(rules.WRITE_OFFSET_HEADER)
-    if offset is None:
-        return put_object(context, put)
-    return _append_object(context, put, rules.parse_write_offset(offset))
-
-
-async def _append_object(context: Context, put: PutObjectInput, offset: int) -> S3Response:
-    if put.cause.replica is not None or put.cause.imported is not None:
-        raise invalid_request("A replica or an imported version cannot be an append.")
-    entry, previous = await context.metadata.lookup(put.bucket, put.key, put.principal)
-    if previous is None and not offset:
-        check_write_conditions(put.conditions, entry.object_key(put.key), None)
-        response = await _create_object(context, put)
-    else:
-        previous = rules.require_appendable(put, offset, entry, previous)
-        response = await _Append(context, put, entry, previous).run()
-    size_bytes = offset + put.payload.size_bytes
-    response.headers = [*response.headers, (_OBJECT_SIZE_HEADER, str(size_bytes))]
-    return response
-
-
-async def _create_object(context: Context, put: PutObjectInput) -> S3Response:
-    """Write a new object for an append at offset 0. It fails if another write creates it first."""
-    if_absent = msgspec.structs.replace(
-        put, conditions=parse_write_conditions({"if-none-match": "*"})
-    )
-    try:
-        return await put_object(context, if_absent)
-    except PreconditionFailed:
-        if put.conditions is not None:
-            raise
-        raise S3Error(ErrorCode.INVALID_WRITE_OFFSET) from None
-
-
-class _Append:
+class Append:
     """One append to an existing object. It commits only if the object's data is unchanged."""
 
     def __init__(
@@ -262,14 +219,3 @@ class _Append:
             operations=writes,
             cause=self._put.cause,
         )
-
-
-OPERATIONS: tuple[Operation, ...] = (
-    Operation(
-        name="PutObject",
-        match=RouteMatch("PUT", ResourceKind.OBJECT),
-        permission="s3:PutObject",
-        handle=_put_or_append,
-        length_required=True,
-    ),
-)

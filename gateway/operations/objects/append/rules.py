@@ -21,7 +21,7 @@ from gateway.operations.objects.encryption import (
     resolve_encryption,
     unwrap_data_key,
 )
-from gateway.operations.objects.put_object import PutObjectInput
+from gateway.operations.objects.object_writes import PutObjectInput
 from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, full_object_checksum
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument, invalid_request, invalid_value
 
@@ -80,7 +80,7 @@ async def require_same_attributes(
         ("user metadata", put.headers.metadata and {*put.headers.metadata} != {*record.metadata}),
         ("tags", put.tags and {*put.tags} != {*record.tags}),
         ("ACL", put.acl is not None and ownership.grants != record.acl),
-        ("storage class", put.storage_class and put.storage_class != record.storage_class),
+        ("storage class", put.storage_class not in (None, record.storage_class)),
     ):
         if is_changed:
             raise invalid_request(f"An append cannot change the object's {name}.")
@@ -112,12 +112,14 @@ def extensible_algorithm(
     """Return the algorithm of the object's checksum if an append can extend it: only a full CRC.
 
     Raises InvalidRequest if the request has another checksum than the one that the uploader chose.
-    CRC64NVME is accepted with any other, because it is added to objects that came without one.
+    Nobody chooses among CRCs, which are the clients' defaults. CRC64NVME is accepted with any other,
+    because it is added to objects that came without one.
     """
     if checksum is None:
         return None
     algorithm = ChecksumAlgorithm(checksum.algorithm)
-    if sent not in (None, algorithm) and algorithm is not ChecksumAlgorithm.CRC64NVME:
+    is_alike = sent is None or sent is algorithm or (sent.is_crc and algorithm.is_crc)
+    if not is_alike and algorithm is not ChecksumAlgorithm.CRC64NVME:
         raise invalid_request(
             f"Checksum Type mismatch occurred, expected checksum Type: {algorithm.lower()}, actual"
             f" checksum Type: {str(sent).lower()}"
