@@ -422,6 +422,8 @@ async def _attach_body(
 class _UnauthenticatedBodyGuard:
     """A placeholder body that prevents reads until the request has been authenticated."""
 
+    is_paced = False
+
     def __init__(self) -> None:
         self.size_bytes = 0
         self.trailers: dict[str, str] = {}

@@ -259,12 +259,27 @@ class NodeStats(TypedDict):
 HEARTBEAT_SECONDS = 1.0
 
 
+class LocalNodeReader(Protocol):
+    """A client for a node on this host, which can read shards synchronously."""
+
+    def try_get_sync(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | None, ...]:
+        """Read shards synchronously. Each None in the result must be read with `get` instead."""
+        ...
+
+    def forget(self, drive: DriveId, shard: ShardId) -> None:
+        """Drop the cached location of a shard that failed its checksum, since it may have moved."""
+        ...
+
+
 class NodeInterface(Protocol):
     """The operations of one storage node.
 
     Methods raise `PeerUnavailable` if the node is unreachable or times out. Results are in request
     order.
     """
+
+    @property
+    def local_reader(self) -> LocalNodeReader | None: ...
 
     def at_priority(self, priority: int) -> "NodeInterface":
         """Return a view of this connection whose calls are background work at `priority`.

@@ -52,7 +52,7 @@ from gateway.domain.storage.write_plan import WritePlan, check_quorum, is_on_ret
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.s3.message import DecodedBody, ResponseStream, is_paced
+from gateway.s3.message import DecodedBody, ResponseStream
 from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.hashing import drive_accepts_writes
@@ -453,7 +453,7 @@ class ObjectStore:
             if shards is not None:
                 staged = StagedFiles(ref, group or GroupId(blob), plan, map_compare, shards, scheme)
                 memory = self._write_buffers(plan.scheme)
-                if is_paced(body):
+                if body.is_paced:
                     memory = memory.with_own_receive_buffers()
                 await self._files.receive(
                     staged,

@@ -21,6 +21,8 @@ class BodySource(Protocol):
 class NoBody:
     """An empty request body, shared by all requests that have none."""
 
+    is_paced = False
+
     size_bytes: int | None = 0
 
     async def read_into(self, buffer: memoryview) -> int:
@@ -40,6 +42,8 @@ class RequestBody:
     buffer (`waiting_reader_buffer`, `record_direct_receive`). Otherwise bytes are passed to `feed` and
     buffered.
     """
+
+    is_paced = False
 
     __slots__ = (
         "_buffered",

@@ -24,6 +24,9 @@ class RawBody(Protocol):
     size_bytes: int | None
     """The Content-Length: 0 if there is no body, and None if it is chunked."""
 
+    @property
+    def is_paced(self) -> bool: ...
+
     async def read_into(self, buffer: memoryview) -> int:
         """Fill the buffer and return the byte count, which is short only at the body's end.
 

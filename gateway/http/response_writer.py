@@ -174,9 +174,7 @@ class ResponseWriter:
             request.error_code = INTERNAL_ERROR.code
             return False
         finally:
-            close = getattr(chunks, "aclose", None)
-            if close is not None:
-                await close()
+            await chunks.aclose()
         if head:
             self.write(head)
         if chunked:

@@ -6,7 +6,7 @@ CompleteMultipartUpload.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -94,6 +94,8 @@ class KeepaliveStream:
     The request pipeline sets `error_response`, which converts an exception to an error response.
     """
 
+    is_paced = False
+
     error_response: Callable[[Exception], S3Response]
 
     def __init__(self, headers: Headers, work: _Work) -> None:
@@ -101,7 +103,7 @@ class KeepaliveStream:
         self._headers = headers
         self._work = work
 
-    async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+    async def chunks(self) -> AsyncGenerator[Sequence[Buffer]]:
         """Yield the XML declaration, which must come first, then spaces, then the result."""
         declaration, work = DECLARATION.encode(), self._work.task
         try:

@@ -34,6 +34,8 @@ class EntryKind(Enum):
 class EntryBody:
     """The data of one entry, as an `UndecodedBody`. It is readable until the next entry is read."""
 
+    is_paced = False
+
     def __init__(self, reader: ChunkReader, size_bytes: int) -> None:
         self.size_bytes: int | None = size_bytes
         self._reader = reader

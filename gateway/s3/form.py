@@ -10,7 +10,6 @@ from typing import Final, Protocol
 from urllib.parse import unquote
 
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import is_paced
 
 FORM_LIMIT_BYTES: Final = 20 * 1024
 """Maximum size of a form without the file's content. Source: S3 API Reference, POST Object."""
@@ -30,6 +29,9 @@ class SizedBody(Protocol):
     """A request body of known size. Reading raises S3Error if the body ends early."""
 
     size_bytes: int
+
+    @property
+    def is_paced(self) -> bool: ...
 
     async def read_into(self, buffer: memoryview) -> int:
         """Fill the buffer and return the byte count, which is short only at the end of the body."""
@@ -248,7 +250,7 @@ class FormFile:
 
     @property
     def is_paced(self) -> bool:
-        return is_paced(self._body)
+        return self._body.is_paced
 
     async def read_into(self, buffer: memoryview) -> int:
         """Fill the buffer and return the byte count, which is short only at the end of the file."""

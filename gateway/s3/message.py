@@ -1,6 +1,6 @@
 """S3 requests and responses as values, independent of sockets and frameworks."""
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
@@ -21,6 +21,11 @@ class DecodedBody(Protocol):
 
     size_bytes: int
 
+    @property
+    def is_paced(self) -> bool:
+        """Whether a rate limit may slow the data. A wrapper passes this on."""
+        ...
+
     async def read_into(self, buffer: memoryview) -> int:
         """Fill the buffer and return the byte count, which is short only at the end of the body."""
         ...
@@ -33,11 +38,6 @@ class DecodedBody(Protocol):
     def trailers(self) -> dict[str, str]:
         """The trailing headers by lowercase name, complete once the whole body has been read."""
         ...
-
-
-def is_paced(body: object) -> bool:
-    """Return whether a rate limit may slow a body or stream. Its wrappers pass `is_paced` on."""
-    return getattr(body, "is_paced", False)
 
 
 ENDLESS: Final = -1
@@ -66,7 +66,10 @@ class ResponseStream(Protocol):
 
     size_bytes: int
 
-    def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+    @property
+    def is_paced(self) -> bool: ...
+
+    def chunks(self) -> AsyncGenerator[Sequence[Buffer]]:
         """Yield the body as groups of buffers, in order.
 
         A group's buffers may be reused once the next group is requested. An exception after the

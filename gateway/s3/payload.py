@@ -19,7 +19,6 @@ from gateway.s3.checksums import (
 from gateway.s3.chunked import AwsChunkedDecoder, UnverifiedChunks, incomplete_body_error
 from gateway.s3.errors import ErrorCode, S3Error, invalid_request
 from gateway.s3.headers import parse_digits
-from gateway.s3.message import is_paced
 from gateway.s3.signature import (
     STREAMING_SIGNED_TRAILER,
     STREAMING_UNSIGNED_TRAILER,
@@ -51,6 +50,9 @@ class UndecodedBody(Protocol):
 
     size_bytes: int | None
 
+    @property
+    def is_paced(self) -> bool: ...
+
     async def read_into(self, buffer: memoryview) -> int:
         """Fill the buffer and return the byte count, which is short only at the end of the body."""
         ...
@@ -62,6 +64,8 @@ class UndecodedBody(Protocol):
 
 class BytesBody:
     """A raw request body that is held in memory."""
+
+    is_paced = False
 
     def __init__(self, data: bytes) -> None:
         self.size_bytes: int | None = len(data)
@@ -133,7 +137,7 @@ class Payload:
 
     @property
     def is_paced(self) -> bool:
-        return is_paced(self._raw)
+        return self._raw.is_paced
 
     @property
     def is_unread(self) -> bool:

@@ -4,7 +4,7 @@ While a body waits for a limit, the connection waits for nothing from its client
 slow clients therefore do not run.
 """
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from typing import Final, Protocol
 
 from gateway.http.message import BodyTooLargeError, RawBody
@@ -94,11 +94,13 @@ class PacedBody:
 class WholeBodyStream:
     """A `ResponseStream` of a body that is in memory."""
 
+    is_paced = False
+
     def __init__(self, data: bytes) -> None:
         self.size_bytes = len(data)
         self._data = data
 
-    async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+    async def chunks(self) -> AsyncGenerator[Sequence[Buffer]]:
         yield (self._data,)
 
 
@@ -116,7 +118,7 @@ class PacedStream:
         self._stream = stream
         self._budget = budget
 
-    async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+    async def chunks(self) -> AsyncGenerator[Sequence[Buffer]]:
         """Yield the slices. The first group is empty, so that the response's head need not wait."""
         budget, groups = self._budget, self._stream.chunks()
         unsent_bytes, credit_bytes = self.size_bytes, 0
@@ -145,5 +147,4 @@ class PacedStream:
                         break
         finally:
             budget.give_back_bytes(credit_bytes)
-            if (close := getattr(groups, "aclose", None)) is not None:
-                await close()
+            await groups.aclose()

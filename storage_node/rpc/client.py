@@ -20,6 +20,7 @@ from storage_node.interface import (
     DriveReport,
     FoundShards,
     GetShardRequest,
+    LocalNodeReader,
     NodeStats,
     NodeTooOld,
     PutShardRequest,
@@ -121,6 +122,10 @@ class NodeClient:
         self._plain = plain
         self._rpc = rpc
         self._window = SendWindow()
+
+    @property
+    def local_reader(self) -> LocalNodeReader | None:
+        return None
 
     def at_priority(self, priority: int) -> Self:
         view = copy.copy(self)

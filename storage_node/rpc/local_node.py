@@ -40,6 +40,7 @@ from storage_node.interface import (
     READABLE,
     DriveReport,
     GetShardRequest,
+    LocalNodeReader,
     ShardId,
     ShardOutcome,
     StagedShard,
@@ -259,6 +260,10 @@ class LocalNodeClient(NodeClient):
         )
         self.direct_reads: dict[DriveId, DirectReadStats] = {}
         """Statistics of the reads that bypassed the node, by drive."""
+
+    @property
+    def local_reader(self) -> LocalNodeReader | None:
+        return self
 
     def try_get_sync(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | None, ...]:
         """Read shards from the page cache. Never blocks or raises. For None results, call `get`."""

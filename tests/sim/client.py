@@ -54,6 +54,8 @@ _STATUSES = {error.code: error.status for error in ErrorCode}
 class SentBody:
     """A request body with the interface that the HTTP server gives to the gateway."""
 
+    is_paced = False
+
     def __init__(self, data: bytes, gate: asyncio.Event | None = None) -> None:
         self._gate = gate
         self.size_bytes: int | None = len(data)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from gateway.blobs.errors import BlobDamaged
 from gateway.blobs.write.hashing import INLINE_SIZE_BYTES_MAX, Hashing
 from gateway.domain.storage.frames import FrameLayout, encode_index
-from gateway.s3.message import DecodedBody, is_paced
+from gateway.s3.message import DecodedBody
 from placement.buffer import Buffer
 from placement.runtime.uninitialized_memory import allocate_buffer
 
@@ -110,7 +110,7 @@ class CompressingBody:
 
     def __init__(self, body: DecodedBody, layout: FrameLayout, digests: Hashing) -> None:
         self.size_bytes = layout.compressed_size_bytes_max
-        self.is_paced = is_paced(body)
+        self.is_paced = body.is_paced
         self.plain_bytes = 0
         """The number of bytes that have been read from the other body."""
         self.compressed_bytes = 0

@@ -22,7 +22,7 @@ from gateway.domain.storage.ciphertext import (
     plain_size,
     stored_size,
 )
-from gateway.s3.message import DecodedBody, is_paced
+from gateway.s3.message import DecodedBody
 from placement.buffer import Buffer
 from placement.runtime.uninitialized_memory import allocate_buffer
 
@@ -113,7 +113,7 @@ class EncryptingBody:
 
     def __init__(self, body: DecodedBody, cipher: BlobCipher, digests: Hashing) -> None:
         self.size_bytes = stored_size(body.size_bytes)
-        self.is_paced = is_paced(body)
+        self.is_paced = body.is_paced
         self._body = body
         self._cipher = cipher
         self._digests = digests

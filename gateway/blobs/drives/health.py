@@ -214,7 +214,7 @@ class DriveHealth:
         self._polled_at = self._clock.monotonic()
         for name, node in self._nodes.items():
             # A client that reads a local node's files uses the reports to close deleted files.
-            if hasattr(node, "try_get_sync"):
+            if node.local_reader is not None:
                 self._schedule.request(name)
         for drive in self._drives.values():
             if self._contradicts_membership(drive):

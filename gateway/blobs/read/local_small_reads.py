@@ -1,30 +1,22 @@
 """Reads single-stripe blobs from local drives synchronously: the hot path of small GETs."""
 
 from collections.abc import Mapping, Sequence
-from typing import Protocol, runtime_checkable
 
 from gateway.blobs.topology import Topology
 from gateway.metadata.records import BlobRef
 from placement.buffer import Buffer
 from placement.cluster_map import MapDrive
 from placement.codec import verify_fragment
-from placement.ids import BlobId, DriveId
-from storage_node.interface import CHECKSUM_SIZE_BYTES, GetShardRequest, NodeInterface, ShardId
+from placement.ids import BlobId
+from storage_node.interface import (
+    CHECKSUM_SIZE_BYTES,
+    GetShardRequest,
+    LocalNodeReader,
+    NodeInterface,
+    ShardId,
+)
 
 READ_NOW_SIZE_BYTES_MAX = 256 << 10
-
-
-@runtime_checkable
-class LocalNodeReader(Protocol):
-    """A client for a node on this host, which can read shards synchronously."""
-
-    def try_get_sync(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | None, ...]:
-        """Read shards synchronously. Each None in the result must be read with `get` instead."""
-        ...
-
-    def forget(self, drive: DriveId, shard: ShardId) -> None:
-        """Drop the cached location of a shard that failed its checksum, since it may have moved."""
-        ...
 
 
 class LocalSmallReader:
@@ -32,18 +24,11 @@ class LocalSmallReader:
 
     def __init__(self, nodes: Mapping[str, NodeInterface], topology: Topology) -> None:
         self._nodes = nodes
-        self._known: dict[str, tuple[NodeInterface, LocalNodeReader | None]] = {}
         self._topology = topology
 
     def _sync_reader_for_node(self, name: str) -> LocalNodeReader | None:
-        """Return the node's client if it supports synchronous reads, caching the check."""
         node = self._nodes.get(name)
-        if node is None:
-            return None
-        known = self._known.get(name)
-        if known is None or known[0] is not node:
-            known = self._known[name] = (node, node if isinstance(node, LocalNodeReader) else None)
-        return known[1]
+        return None if node is None else node.local_reader
 
     def read(self, ref: BlobRef) -> bytes | None:
         """Return the blob's verified bytes, or None if they cannot be read synchronously."""

@@ -7,7 +7,7 @@ shards of the next that are on disks or on other hosts are already requested.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 
 import msgspec
 
@@ -180,9 +180,9 @@ class BlobReader:
             # quarantine would take the shard's intact stripes from a blob that needs them.
             if outcome is ShardOutcome.DAMAGED and self.geometry.stripes == 1:
                 self._context.report(location, self.blob)
-            forget = getattr(self._context.nodes.get(location.node), "forget", None)
-            if forget is not None:  # only clients of local nodes cache locations
-                forget(location.drive, ShardId(self.blob, location.index))
+            node = self._context.nodes.get(location.node)
+            if node is not None and node.local_reader is not None:
+                node.local_reader.forget(location.drive, ShardId(self.blob, location.index))
 
     def record_timeout(self, location: ShardSource) -> None:
         """Record that a shard read timed out.
@@ -288,9 +288,8 @@ class _StripeFetch:
                 self._reader.record_failure(location, ShardOutcome.DRIVE_FAILED)
             return
         reads = self._build_requests(locations)
-        try_get_sync = getattr(client, "try_get_sync", None)
-        if try_get_sync is not None and not self._resent:
-            got = try_get_sync(reads)
+        if client.local_reader is not None and not self._resent:
+            got = client.local_reader.try_get_sync(reads)
             rest = []
             for location, data in zip(locations, got, strict=True):
                 if data is None:
@@ -413,7 +412,9 @@ async def read_and_track_load(
 def local_shard_indices(order: Sequence[MapDrive], nodes: Mapping[str, NodeInterface]) -> list[int]:
     """Return the positions in `order` of the drives whose node runs on this host."""
     return [
-        index for index, drive in enumerate(order) if hasattr(nodes.get(drive.node), "try_get_sync")
+        index
+        for index, drive in enumerate(order)
+        if drive.node in nodes and nodes[drive.node].local_reader
     ]
 
 
@@ -476,6 +477,8 @@ def decode_stripes(
 class BlobStream:
     """A response body that streams blob data, whose first chunk has already been read."""
 
+    is_paced = False
+
     def __init__(
         self, size_bytes: int, first: Sequence[Buffer], rest: AsyncIterator[Sequence[Buffer]]
     ) -> None:
@@ -487,7 +490,7 @@ class BlobStream:
     def of(cls, data: bytes) -> "BlobStream":
         return cls(len(data), (data,), _empty_stream())
 
-    async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+    async def chunks(self) -> AsyncGenerator[Sequence[Buffer]]:
         """Yield groups of buffers in order. Raises `BlobDamaged` if the rest cannot be read."""
         first, self._first = self._first, ()
         yield first

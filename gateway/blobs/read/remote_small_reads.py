@@ -81,8 +81,8 @@ class RemoteSmallReader:
             node = self._nodes.get(name)
             if node is None:
                 raise PeerUnavailable(f"node {name} is unknown")
-            if (try_get_sync := getattr(node, "try_get_sync", None)) is not None:
-                for read, data in zip(reads, try_get_sync(reads), strict=True):
+            if (local := node.local_reader) is not None:
+                for read, data in zip(reads, local.try_get_sync(reads), strict=True):
                     if data is not None:
                         responses[read.shard.index] = data
             if missing := [read for read in reads if read.shard.index not in responses]:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import DecodedBody, ResponseStream, is_paced
+from gateway.s3.message import DecodedBody, ResponseStream
 from placement.buffer import Buffer
 from placement.runtime.progress import note_progress
 
@@ -14,7 +14,7 @@ class StreamBody:
     def __init__(self, stream: ResponseStream) -> None:
         self.size_bytes = stream.size_bytes
         self.trailers: dict[str, str] = {}
-        self.is_paced = is_paced(stream)
+        self.is_paced = stream.is_paced
         self._groups = stream.chunks()
         self._pieces: list[memoryview] = []
         """The unread buffers of the stream's current batch, in reverse order."""
@@ -53,7 +53,7 @@ class ReplayingBody:
 
     def __init__(self, start: bytearray, rest: DecodedBody) -> None:
         self.size_bytes = rest.size_bytes
-        self.is_paced = is_paced(rest)
+        self.is_paced = rest.is_paced
         self._start = memoryview(start)
         self._rest = rest
 
@@ -80,7 +80,7 @@ class JoinedBody:
 
     def __init__(self, first: DecodedBody, second: DecodedBody) -> None:
         self.size_bytes = first.size_bytes + second.size_bytes
-        self.is_paced = is_paced(second)
+        self.is_paced = second.is_paced
         self._first = first
         self._second = second
 

@@ -12,7 +12,7 @@ import asyncio
 import logging
 import weakref
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 from gateway.metadata import keys
@@ -52,12 +52,14 @@ class ActiveRead:
 class GcProtectedStream:
     """A stream whose object is protected from garbage collection until the stream ends."""
 
+    is_paced = False
+
     def __init__(self, stream: ResponseStream, reading: ActiveRead) -> None:
         self.size_bytes = stream.size_bytes
         self._stream = stream
         self._reading = reading
 
-    async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+    async def chunks(self) -> AsyncGenerator[Sequence[Buffer]]:
         try:
             async for group in self._stream.chunks():
                 yield group

@@ -7,7 +7,7 @@ api-bucket-notification.go.
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import parse_qsl, quote_plus
@@ -99,6 +99,8 @@ class EventStream:
     is deleted or access is revoked. Clients then reconnect and receive the appropriate error.
     """
 
+    is_paced = False
+
     def __init__(self, context: Context, params: ListenInput, entry: BucketEntry | None) -> None:
         """Create a stream for the bucket `entry`, or for all of the account's buckets if None."""
         self.size_bytes = ENDLESS
@@ -109,7 +111,7 @@ class EventStream:
         if entry is not None:
             self._names.known[entry.bucket_id] = entry.name, entry.record
 
-    async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+    async def chunks(self) -> AsyncGenerator[Sequence[Buffer]]:
         """Yield events and keep-alive data.
 
         The response headers are sent with the first group, when no later event can be missed. An

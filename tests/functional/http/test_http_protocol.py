@@ -6,7 +6,7 @@ import os
 import resource
 import socket
 import ssl
-from collections.abc import AsyncIterator, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Coroutine, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -130,12 +130,14 @@ def test_early_response_reaches_a_client_that_sends_a_large_body() -> None:
 class ReusedBufferStream:
     """A stream whose groups share one buffer, as pooled buffers do."""
 
+    is_paced = False
+
     def __init__(self, groups: int, group_bytes: int) -> None:
         self.size_bytes = groups * group_bytes
         self.groups, self.group_bytes = groups, group_bytes
         self.groups_read = 0
 
-    async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+    async def chunks(self) -> AsyncGenerator[Sequence[Buffer]]:
         buffer = bytearray(self.group_bytes)
         for index in range(self.groups):
             self.groups_read += 1
@@ -171,12 +173,14 @@ def test_buffers_of_a_stream_may_be_reused_also_under_tls(certificate: tuple[Pat
 class OfferingStream:
     """Offers all of its remaining data as one group, from a buffer that tests can inspect."""
 
+    is_paced = False
+
     def __init__(self, data: bytes) -> None:
         self.size_bytes = len(data)
         self.buffer = bytearray(data)
         self.group = DeclinableBuffers()
 
-    async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+    async def chunks(self) -> AsyncGenerator[Sequence[Buffer]]:
         left = self.size_bytes
         while left:
             self.group = DeclinableBuffers([memoryview(self.buffer)[-left:]])

@@ -34,6 +34,8 @@ async def send_request(gateway: Gateway, http: HttpRequest) -> S3Response:
 class UnreadableBody:
     """A body that fails the test if it is read."""
 
+    is_paced = False
+
     def __init__(self, size_bytes: int | None = 10) -> None:
         self.size_bytes = size_bytes
         self.touched = False

@@ -79,6 +79,8 @@ DATA = random.Random(1).randbytes(20_000)
 class PendingBody:
     """A raw body that has not arrived yet."""
 
+    is_paced = False
+
     def __init__(self, data: bytes) -> None:
         self.size_bytes: int | None = len(data)
         self._body = BytesBody(data)

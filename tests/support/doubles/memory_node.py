@@ -20,6 +20,7 @@ from storage_node.interface import (
     DriveReport,
     FoundShards,
     GetShardRequest,
+    LocalNodeReader,
     PutShardRequest,
     ShardHolder,
     ShardId,
@@ -299,6 +300,10 @@ class MemoryNode:
 
     def close_deleted_files(self) -> None: ...
 
+    @property
+    def local_reader(self) -> LocalNodeReader | None:
+        return None
+
     def redial(self) -> None: ...
 
     async def reports(self) -> tuple[DriveReport, ...]:
@@ -329,6 +334,10 @@ def _taken(path: str) -> bytes:
 
 class ReadyMemoryNode(MemoryNode):
     """An in-memory node that also supports reads without waiting, like a local node."""
+
+    @property
+    def local_reader(self) -> LocalNodeReader | None:
+        return self
 
     def forget(self, drive: DriveId, shard: ShardId) -> None:
         self.forgotten.add((drive, shard))

@@ -74,6 +74,8 @@ class FewKeys:
 class BytesBody:
     """A request body that is already in memory."""
 
+    is_paced = False
+
     def __init__(self, data: bytes) -> None:
         self.size_bytes = len(data)
         self.trailers: dict[str, str] = {}

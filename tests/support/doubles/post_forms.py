@@ -15,6 +15,8 @@ FORM_TYPE = f"multipart/form-data; boundary={BOUNDARY}"
 class PlainBody:
     """A request body that is already in memory."""
 
+    is_paced = False
+
     def __init__(self, data: bytes) -> None:
         self.size_bytes = len(data)
         self._rest = data

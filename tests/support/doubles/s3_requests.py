@@ -8,6 +8,8 @@ from gateway.s3.message import S3Request
 
 
 class NoBody:
+    is_paced = False
+
     size_bytes = 0
     trailers: ClassVar[dict[str, str]] = {}
 

@@ -35,6 +35,8 @@ def plain(size: int) -> bytes:
 class PlaintextBody:
     """An in-memory plaintext body."""
 
+    is_paced = False
+
     def __init__(self, data: bytes) -> None:
         self.size_bytes = len(data)
         self.trailers: dict[str, str] = {}

@@ -44,6 +44,8 @@ SCHEME = Scheme(4, 2, STRIPE)
 
 
 class Body:
+    is_paced = False
+
     def __init__(self, data: bytes, *, breaks_after: int | None = None) -> None:
         self.size_bytes = len(data)
         self.trailers: dict[str, str] = {}

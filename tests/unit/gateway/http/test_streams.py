@@ -1,7 +1,7 @@
 """Streamed response bodies."""
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, Sequence
 
 import pytest
 
@@ -16,6 +16,8 @@ GET = b"GET /b/g HTTP/1.1\r\nHost: h\r\n\r\n"
 class FakeStream:
     """A stream that reuses one buffer and counts how many pieces were requested."""
 
+    is_paced = False
+
     def __init__(self, count: int, *, fail_at: int = -1, size_bytes: int | None = None) -> None:
         self.size_bytes = 4 * count if size_bytes is None else size_bytes
         self.count, self.fail_at = count, fail_at
@@ -23,7 +25,7 @@ class FakeStream:
         self.requested = 0
         self.closed = False
 
-    async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+    async def chunks(self) -> AsyncGenerator[Sequence[Buffer]]:
         try:
             for index in range(self.count):
                 self.requested += 1
@@ -80,7 +82,7 @@ def test_unreadable_stream_data_is_not_logged_as_a_bug(caplog: pytest.LogCapture
 
 async def test_endless_stream_stops_on_disconnect_and_on_shutdown() -> None:
     class Endless(FakeStream):
-        async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+        async def chunks(self) -> AsyncGenerator[Sequence[Buffer]]:
             try:
                 yield [b"first"]
                 while True:

@@ -1,6 +1,6 @@
 """Paced bodies keep every byte, and pay for exactly the bytes that they transfer."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from typing import Any
 
 import pytest
@@ -38,12 +38,14 @@ class Budget:
 class DeclinableStream:
     """A stream like that of a blob, which yields declined bytes again."""
 
+    is_paced = False
+
     size_bytes = len(DATA)
 
     def __init__(self) -> None:
         self.group = DeclinableBuffers()
 
-    async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+    async def chunks(self) -> AsyncGenerator[Sequence[Buffer]]:
         offset = 0
         while offset < len(DATA):
             end = min(offset + 300, len(DATA))
