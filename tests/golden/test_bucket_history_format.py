@@ -20,6 +20,7 @@ from gateway.metadata.history_format.history_records import ChangeKind
 from gateway.metadata.limit_records import StoreSettings
 from gateway.metadata.records import BucketRecord, decode, encode
 from ops.admin.bucket_history.deleted_buckets import DeletedBucketService
+from ops.admin.bucket_history.rewinds import RewindService
 from ops.store.map_store import MapStore
 from ops.store.time.rules import ForwardClockStep, StoreTime
 from placement.balance import balance_map
@@ -74,12 +75,14 @@ async def test_a_stored_deleted_bucket_comes_back_without_the_thiefs_changes():
     await store.settle(600)
     service = DeletedBucketService(store.metadata, store.clock)
     (deleted,) = (await service.buckets()).buckets
-    await service.undelete(deleted.id, "", 1_700_000_040_004_000, "thief", with_settings=True)
+    await service.undelete(deleted.id, "", 1_700_000_040_004_000, "thief typo", with_settings=True)
     while await store.rewinder().work():
         pass
     store.entry = await store.metadata.buckets.read_unchecked("bucket")
     etags = {key: record.etag.hex() for key, record in (await store.objects()).items()}
     assert etags == {"a": "603d71d409e7a54d87bdc1f70442027a"}
+    (rewind,) = await RewindService(store.metadata, store.clock).rewinds("bucket")
+    assert rewind.unmatched_requesters == ("typo",)
     assert store.entry.record.has_default_history
     assert not store.entry.record.tags
     assert decode(StoreSettings, DELETED[keys.STORE_SETTINGS]).default_keep_seconds == 86400

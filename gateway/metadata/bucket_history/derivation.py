@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
+from gateway.domain import requesters
 from gateway.metadata import keys
 from gateway.metadata.content import (
     NoData,
@@ -22,7 +23,7 @@ from gateway.metadata.history_format.history_records import (
     encode_no_object,
 )
 from gateway.metadata.history_format.instants import Instant
-from gateway.metadata.objects.appends import replaced_bytes
+from gateway.metadata.objects.appends import looks_like_append, replaced_bytes
 from gateway.metadata.records import ObjectRecord, UnreadableRecord, encode
 from gateway.metadata.transactions.blob_groups import build_nested_txn
 from gateway.metadata.unreadable import record_or_placeholder
@@ -62,6 +63,7 @@ class DerivedChange(msgspec.Struct, frozen=True, gc=False):
     object_key: bytes
     described: ObjectRecord | None
     retained: ObjectEntry | None
+    is_append: bool = False
 
 
 def flatten_nested_txns(operations: tuple[Operation, ...]) -> tuple[Operation, ...]:
@@ -127,24 +129,27 @@ def _derive_versioned_changes(
     new = {
         key: record_or_placeholder(key, value) for key, value in writes.items() if value is not None
     }
-    old_identities = {_version_identity(version.record) for version in old}
-    new_identities = set(map(_version_identity, new.values()))
-    for version in old:
-        if _version_identity(version.record) not in new_identities:
-            yield DerivedChange(ChangeKind.DELETE_VERSION, object_key, version.record, version)
-    for key, record in new.items():
-        is_moved = key not in before and _version_identity(record) in old_identities
-        if key.startswith(keys.VERSIONS) and not is_moved:
-            yield DerivedChange(ChangeKind.PUT_VERSION, object_key, record, None)
-    marker_key = keys.delete_marker_key(object_key)
+    marker_key, change = keys.delete_marker_key(object_key), None
     if object_key in writes or marker_key in writes:
         change = _derive_current_version_change(
             object_key,
             before.get(object_key) or before.get(marker_key),
             new.get(object_key) or new.get(marker_key),
         )
-        if change is not None:
-            yield change
+    old_identities = {_version_identity(version.record) for version in old}
+    new_identities = set(map(_version_identity, new.values()))
+    for version in old:
+        if _version_identity(version.record) not in new_identities:
+            is_append = change is not None and change.is_append and change.retained is version
+            yield DerivedChange(
+                ChangeKind.DELETE_VERSION, object_key, version.record, version, is_append
+            )
+    for key, record in new.items():
+        is_moved = key not in before and _version_identity(record) in old_identities
+        if key.startswith(keys.VERSIONS) and not is_moved:
+            yield DerivedChange(ChangeKind.PUT_VERSION, object_key, record, None)
+    if change is not None:
+        yield change
 
 
 def _version_identity(record: ObjectRecord) -> int | bytes:
@@ -163,6 +168,9 @@ def _derive_current_version_change(
         kind = _DELETE
     elif old is not None and _is_attribute_update(old.record, new):
         kind = ChangeKind.UPDATE
+    elif old is not None and not new.group_owner and looks_like_append(old.record, new):
+        # A renamed object would name its source as the owner of its group.
+        return DerivedChange(_PUT, object_key, new, old, is_append=True)
     else:
         kind = _PUT
     return DerivedChange(kind, object_key, new, old)
@@ -250,6 +258,7 @@ def _to_stored_change(change: DerivedChange, instant: Instant, requester: str) -
         version_id=record.public_version_id,
         order=record.order,
         is_delete_marker=record.delete_marker,
+        is_append=change.is_append and requester != requesters.REWIND,
         requester=requester,
     )
 

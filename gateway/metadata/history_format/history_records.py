@@ -75,6 +75,8 @@ class Change(Record, frozen=True, kw_only=True):
     requester: str = ""
     settings: tuple[str, ...] = ()
     is_lost: bool = False
+    is_append: bool = False
+    """Set for the PUT of an append, and for the DELETE_VERSION of a null version that it extends."""
 
     @property
     def instant(self) -> Instant:

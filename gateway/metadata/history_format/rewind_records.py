@@ -89,7 +89,8 @@ class RewindPosition(Record, frozen=True, kw_only=True):
 
     Of the changes from `first_number` up to `end_number`, those before `number` have been read. In
     the other stages, `after` is the last S3 key of a listing or the last metadata key of a scan.
-    In a preview, `planned` is the `UsageAmount` that the changes so far would add.
+    In a preview, `planned` is the `UsageAmount` that the changes so far would add, and
+    `unmatched_requesters` is as in `RewindRecord`.
     """
 
     stage: RewindStage
@@ -99,6 +100,7 @@ class RewindPosition(Record, frozen=True, kw_only=True):
     after: bytes = b""
     rewind_pass: RewindPass = RewindPass.ALL
     planned: tuple[int, int] = (0, 0)
+    unmatched_requesters: tuple[str, ...] = ()
 
 
 class RewindCounts(Record, frozen=True, kw_only=True):
@@ -119,6 +121,8 @@ class RewindCounts(Record, frozen=True, kw_only=True):
     conflicts: int = 0
     unattributed: int = 0
     """The number of items that were skipped because it is unknown who changed them."""
+    appended: int = 0
+    """The number of keys that keep a change to undo, because others have appended to them since."""
 
 
 class RewindSettingsResult(Record, frozen=True, kw_only=True):
@@ -152,6 +156,8 @@ class RewindRecord(Record, frozen=True, kw_only=True):
     settings: RewindSettingsResult = RewindSettingsResult()
     skipped: tuple[tuple[str, bytes], ...] = ()
     has_future_dates: bool = False
+    unmatched_requesters: tuple[str, ...] = ()
+    """The requesters to undo of whom no change has been found so far."""
 
     def format_version(self) -> int:
         """Keepers that read only version 1 would undo everybody's changes, or leave out a pass."""

@@ -119,6 +119,22 @@ def with_appended_part(record: ObjectRecord, plan: AppendPlan, part: PartRef) ->
     return replace(with_content(record, content), group=part.data.blob, group_owner=b"")
 
 
+def looks_like_append(old: ObjectRecord, new: ObjectRecord) -> bool:
+    """Return whether `new` has the fields that one append to `old` gives.
+
+    Blobs are not compared, because merges and moves replace them. So another appended object that
+    was renamed over `old` can match too.
+    """
+    return (
+        new.etag_parts == (old.etag_parts or 1) + 1
+        and isinstance(content_of(new), Appended)
+        and not old.delete_marker
+        and new.size_bytes > old.size_bytes
+        and new.order >= old.order
+        and (new.metadata, new.tags, new.acl) == (old.metadata, old.tags, old.acl)
+    )
+
+
 def base_writes(group: bytes, base: ObjectRecord | None) -> tuple[Put, ...]:
     """Return the writes that keep `base` alive for as long as `group` is."""
     if base is None:

@@ -70,6 +70,7 @@ class RestoreState(NamedTuple):
     context: KeyRewindState
     deleted: DeletedVersion | None
     is_rewound: bool
+    has_appends_after_damage: bool
 
     def describe(self, action: RestoreAction) -> Restore:
         if self.deleted is not None:
@@ -85,6 +86,18 @@ class _PastState(NamedTuple):
     is_relevant: bool
     record: ObjectEntry | None
     is_unattributed: bool = False
+    has_appends_after_damage: bool = False
+
+
+def find_damaged_logs(
+    found: Sequence[RestoreState], rewind_pass: RewindPass
+) -> dict[bytes, Restore]:
+    """Return the APPENDED outcomes by key. They come in addition to any action on those keys."""
+    return {
+        each.item.key: each.describe(RestoreAction.APPENDED)
+        for each in found
+        if each.has_appends_after_damage and rewind_pass.includes(ZERO_USAGE)
+    }
 
 
 class RestorePlanner:
@@ -102,6 +115,11 @@ class RestorePlanner:
         self._selects_deleters = bool(scope.by) and requesters.ANY_DELETER not in scope.by
         self._replayed: tuple[object, KeyReplay] | None = None
         """The last replay. Consecutive items are often deleted versions of the same key."""
+        self._matched: set[str] = set()
+
+    def without_matched(self, names: Sequence[str]) -> tuple[str, ...]:
+        """Return the requesters among `names` of whom this planner has read no change."""
+        return tuple(name for name in names if name not in self._matched)
 
     async def buckets(self) -> tuple[BucketEntry, BucketEntry]:
         """Read the source and the destination, and check that the source still has its history."""
@@ -126,8 +144,9 @@ class RestorePlanner:
         planned: UsageAmount,
     ) -> tuple[list[Restore], UsageAmount]:
         """Return the actions that would restore the items, and `planned` plus the usage added."""
-        restores = []
-        for each in await self.read(entry, items):
+        found = await self.read(entry, items)
+        restores = list(find_damaged_logs(found, rewind_pass).values())
+        for each in found:
             action, growth = self.decide(entry, each, rewind_pass, planned)
             if action is not RestoreAction.NONE:
                 restores.append(each.describe(action))
@@ -192,7 +211,7 @@ class RestorePlanner:
         found = []
         for at, item in enumerate(items):
             state = await self._read_key_state(entry, targets[at], records)
-            is_relevant, past, is_unattributed = await self._past_state(
+            is_relevant, past, is_unattributed, has_appends = await self._past_state(
                 item, results[at], state, records.get(sources[at])
             )
             deleted = self._deleted_version(entry, item, state, records)
@@ -213,9 +232,8 @@ class RestorePlanner:
                 replica_order=await self._newest_deleted_order(entry, targets[at], past, deleted),
                 is_unattributed=is_unattributed,
             )
-            found.append(
-                RestoreState(item, context, deleted, any(map(self._is_by_this_rewind, later)))
-            )
+            is_rewound = any(map(self._is_by_this_rewind, later))
+            found.append(RestoreState(item, context, deleted, is_rewound, has_appends))
         return found
 
     async def _read_key_state(
@@ -247,10 +265,12 @@ class RestorePlanner:
         if not item.deleted_version or self._replayed is None or self._replayed[0] != item.key:
             self._replayed = item.key, await self._replay(first, state)
         replay = self._replayed[1]
+        self._matched |= replay.matched
         if item.deleted_version:
             return _PastState(True, replay.original)
-        is_relevant = replay.has_diverged or replay.is_unattributed
-        return _PastState(is_relevant, replay.state, replay.is_unattributed)
+        has_appends = replay.has_appends_after_damage
+        is_relevant = replay.has_diverged or replay.is_unattributed or has_appends
+        return _PastState(is_relevant, replay.state, replay.is_unattributed, has_appends)
 
     async def _replay(self, page: RangeResult, state: KeyState) -> KeyReplay:
         """Replay a key's history from `page` up to this rewind, omitting the changes to undo."""
@@ -285,6 +305,7 @@ class RestorePlanner:
             return None
         if self._selects_deleters and deleted.record.changed_by not in ("", *by):
             return None
+        self._matched |= {deleted.record.changed_by, requesters.ANY_DELETER}
         places = {}
         for order in _candidate_version_orders(item):
             key = keys.version(state.object_key, order)

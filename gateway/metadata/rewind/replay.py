@@ -1,6 +1,6 @@
 """Computes the state that a key or a bucket's settings would have without some requesters' changes.
 
-Both classes take one change at a time, in commit order. No I/O.
+The classes take one change at a time, in commit order. No I/O.
 """
 
 from collections import OrderedDict
@@ -11,16 +11,50 @@ from msgspec.structs import replace
 
 from gateway.domain import requesters
 from gateway.domain.versions import ENABLED, SUSPENDED
+from gateway.metadata.content import Appended, content_of
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.history_format.setting_changes import (
     RECORD_FIELDS_BY_SETTING,
     differing_settings,
     with_settings_of,
 )
-from gateway.metadata.records import BucketRecord, UnreadableRecord
-from gateway.metadata.rewind.rules import is_same_write
+from gateway.metadata.objects.appends import looks_like_append
+from gateway.metadata.records import BucketRecord, ObjectRecord, UnreadableRecord
+from gateway.metadata.rewind.rules import content_fields, has_same_content, is_same_write
 
 _REMEMBERED_STATES_MAX: Final = 50_000
+
+
+class _DamagedLogs:
+    """Tracks the states of a key in which other clients' appends continue a change to undo.
+
+    States are known by their ETags, which rewinds, renames, moves and tag changes keep.
+    """
+
+    def __init__(self) -> None:
+        self._is_log: OrderedDict[bytes, bool] = OrderedDict()
+        """False for an object that was created again, until an append shows that it is a log."""
+
+    def includes(self, record: ObjectRecord | None) -> bool:
+        return record is not None and self._is_log.get(record.etag, False)
+
+    def apply(
+        self, intended: ObjectRecord | None, old: ObjectRecord | None, new: ObjectRecord
+    ) -> None:
+        """Follow another client's write, which found `old` where `intended` should have been."""
+        if old is not None and looks_like_append(old, new):
+            if old.etag in self._is_log or intended is None or not has_same_content(intended, old):
+                self._is_log[new.etag] = True
+        elif isinstance(content_of(new), Appended):
+            if old is not None and self.includes(old) and old.size_bytes == new.size_bytes:
+                self._is_log[new.etag] = True  # A copy onto itself has reset the number of parts.
+        elif old is None and intended and not new.etag_parts and new.etag != intended.etag:
+            # An append at offset 0 is stored like any PUT.
+            self._is_log[new.etag] = isinstance(content_of(intended), Appended)
+        else:
+            self._is_log.pop(new.etag, None)
+        if len(self._is_log) > _REMEMBERED_STATES_MAX:
+            self._is_log.popitem(last=False)
 
 
 class KeyReplay:
@@ -34,12 +68,20 @@ class KeyReplay:
         """Whether a change was left out, and nobody else has replaced or deleted the object since."""
         self.is_unattributed = False
         """Whether `state` depends on a change whose requester may or may not be among `by`."""
+        self.matched: set[str] = set()
+        """The requesters in `by` who made a change, even if nothing is left of it."""
+        self._damaged_logs = _DamagedLogs()
         self._by = by
         self._selects_requesters = set(by) != {requesters.ANY_DELETER}
         self._intended: OrderedDict[Hashable, ObjectEntry | None] = OrderedDict()
         """Maps the order and the content of each state to undo to its replacement state."""
         self._unattributed_states: set[Hashable] = set()
         """The order and the content of each state that was reached while `is_unattributed`."""
+
+    @property
+    def has_appends_after_damage(self) -> bool:
+        """Whether `state` keeps a change to undo, because others have appended to its result."""
+        return self._damaged_logs.includes(_object_of(self.state))
 
     def apply(self, before: ObjectEntry | None, after: ObjectEntry | None, requester: str) -> None:
         previous = self.state
@@ -50,7 +92,8 @@ class KeyReplay:
             self.is_unattributed = True
         if before is not None and isinstance(before.record, UnreadableRecord):
             self.state, self.has_diverged = before, True  # the requester is unknown
-        elif self._should_undo_change(before, after, requester):
+        elif matched := self._match_requesters(before, after, requester):
+            self.matched |= matched
             self.has_diverged = True
         elif is_traced and _content_fingerprint(after) in self._intended:
             self.state, self.has_diverged = self._intended[_content_fingerprint(after)], True
@@ -60,10 +103,10 @@ class KeyReplay:
             self.state, self.has_diverged = self._intended[_version_order_of(after)], True
         elif self.has_diverged and before and after and is_update:
             self._apply_tag_or_acl_change(before, after)
-        else:
+        elif is_update or _deletes_current_version_by_id(before, after):
             self.state, self.has_diverged = after, False
-            if requester and not is_update and not _deletes_current_version_by_id(before, after):
-                self.is_unattributed = False
+        else:
+            self._apply_write(before, after, requester)
         if self.state is not previous and self._may_revive_unattributed_state(
             before, after, requester
         ):
@@ -73,11 +116,30 @@ class KeyReplay:
             self.original = self.state
         self._remember_state(after)
 
-    def _should_undo_change(
+    def _match_requesters(
         self, before: ObjectEntry | None, after: ObjectEntry | None, requester: str
-    ) -> bool:
-        is_selected = requesters.ANY_DELETER in self._by and requester != requesters.REWIND
-        return requester in self._by or (is_selected and _is_delete(before, after))
+    ) -> set[str]:
+        """Return the names in `by` that select a change to be undone."""
+        is_delete = requester != requesters.REWIND and _is_delete(before, after)
+        names = {requester, requesters.ANY_DELETER} if is_delete else {requester}
+        return names.intersection(self._by)
+
+    def _apply_write(
+        self, before: ObjectEntry | None, after: ObjectEntry | None, requester: str
+    ) -> None:
+        """Apply a write or delete that is not being undone. An append continues its object."""
+        intended, old, new = map(_object_of, (self.state, before, after))
+        had_diverged = self.has_diverged
+        self.state, self.has_diverged = after, False
+        if after and new and requester != requesters.REWIND:
+            self._damaged_logs.apply(intended, old, new)
+            if old and looks_like_append(old, new):
+                if had_diverged and intended and has_same_content(intended, old):
+                    new = replace(new, tags=intended.tags, acl=intended.acl, owner=intended.owner)
+                    self.state, self.has_diverged = replace(after, record=new), new != after.record
+                return
+        if requester:
+            self.is_unattributed = False
 
     def _remember_state(self, after: ObjectEntry | None) -> None:
         """Remember what to restore instead of `after`, in case a later change brings it back."""
@@ -115,7 +177,7 @@ class KeyReplay:
 
     def _apply_tag_or_acl_change(self, before: ObjectEntry, after: ObjectEntry) -> None:
         """Apply a tag or ACL change that is not being undone, if it is to the restored object."""
-        if self.state is None or not is_same_write(self.state.record, before.record):
+        if self.state is None or not has_same_content(self.state.record, before.record):
             return
         changed = {
             name: getattr(after.record, name)
@@ -123,6 +185,10 @@ class KeyReplay:
             if getattr(before.record, name) != getattr(after.record, name)
         }
         self.state = replace(self.state, record=replace(self.state.record, **changed))
+
+
+def _object_of(state: ObjectEntry | None) -> ObjectRecord | None:
+    return None if state is None or state.record.delete_marker else state.record
 
 
 def _version_order_of(state: ObjectEntry | None) -> int:
@@ -144,21 +210,22 @@ def _is_delete(before: ObjectEntry | None, after: ObjectEntry | None) -> bool:
 
 
 def _content_fingerprint(state: ObjectEntry | None) -> Hashable:
-    if state is None or state.record.delete_marker:
+    if (record := _object_of(state)) is None:
         return None
-    return state.record.group, hash((state.record.tags, state.record.acl))
+    return record.etag, hash((content_fields(record), record.tags, record.acl, record.owner))
 
 
 class SettingsReplay:
     """Computes what a bucket's settings would be if the requesters in `by` had not changed them.
 
     `touched` names the settings that they changed. Others have changed those in `overwritten`
-    afterwards, perhaps by editing what they left.
+    afterwards, perhaps by editing what they left. `matched` has the requesters who changed any.
     """
 
     def __init__(self, state: BucketRecord, by: Collection[str]) -> None:
         self.state = state
         self.touched: set[str] = set()
+        self.matched: set[str] = set()
         self.overwritten: set[str] = set()
         self._by = by
         self._intended: OrderedDict[int, BucketRecord] = OrderedDict()
@@ -171,6 +238,7 @@ class SettingsReplay:
             )
             if requester in self._by:
                 self.touched.add(name)
+                self.matched.add(requester)
                 self._intended[value] = self.state
                 if len(self._intended) > _REMEMBERED_STATES_MAX:
                     self._intended.popitem(last=False)

@@ -18,7 +18,13 @@ from gateway.metadata.errors import (
 )
 from gateway.metadata.history_format.rewind_records import RewindPass, RewindRecord
 from gateway.metadata.records import ObjectRecord
-from gateway.metadata.rewind.planner import Restore, RestoreItem, RestorePlanner, RestoreState
+from gateway.metadata.rewind.planner import (
+    Restore,
+    RestoreItem,
+    RestorePlanner,
+    RestoreState,
+    find_damaged_logs,
+)
 from gateway.metadata.rewind.rules import (
     WRITING_ACTIONS,
     RestoreAction,
@@ -76,6 +82,7 @@ class RewindCommitter:
         GarbageBacklogged, OutcomeUnknown and the errors of `RestorePlanner`.
         """
         done: list[Restore] = []
+        logs: dict[bytes, Restore] = {}
         attempts = self._metadata.transactions.attempts(
             TooMuchContention("the objects of a rewind keep changing"), OBJECT_CONFLICT_ATTEMPTS_MAX
         )
@@ -83,6 +90,7 @@ class RewindCommitter:
             if attempts.number:
                 entry = await self._reread_destination()
             found = await self._planner.read(entry, items)
+            logs |= find_damaged_logs(found, self._pass)
             batch, included, waiting = self._plan_transaction(entry, found, done)
             if not included or await self._commit(entry, batch, [each for each, _ in included]):
                 done += (each.describe(action) for each, action in included)
@@ -90,7 +98,12 @@ class RewindCommitter:
                 attempts.restart()
             else:
                 items = [*(each.item for each, _ in included), *waiting]
-        return done
+        return [*done, *logs.values()]
+
+    @property
+    def unmatched_requesters(self) -> tuple[str, ...]:
+        """The requesters of whom neither this batch nor an earlier one has found a change."""
+        return self._planner.without_matched(self._rewind.unmatched_requesters)
 
     def _plan_transaction(
         self, entry: BucketEntry, found: Sequence[RestoreState], done: list[Restore]

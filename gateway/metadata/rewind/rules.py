@@ -32,6 +32,8 @@ class RestoreAction(StrEnum):
     """Skip a deleted version, because its possible positions in the version list are all taken."""
     UNATTRIBUTED = "unattributed"
     """Skip an item whose author is unknown, when only certain requesters' changes are undone."""
+    APPENDED = "appended"
+    """Skip a change that others have appended to. Changes after their last append are undone."""
 
 
 WRITING_ACTIONS: Final = (
@@ -59,8 +61,8 @@ class DeletedVersion(NamedTuple):
         """Whether the deleted version exists again, judged by both its id and its content."""
         deleted = self.entry.record
         return any(
-            found.record.version_id in (deleted.version_id, self.fallback_version_id(order))
-            and _content_fields(found.record) == _content_fields(deleted)
+            found.record.version_id in self._possible_ids(order)
+            and has_same_content(found.record, deleted)
             for order, found in self.places.items()
             if found is not None
         )
@@ -68,7 +70,16 @@ class DeletedVersion(NamedTuple):
     def fallback_version_id(self, order: int) -> bytes:
         """Return a deterministic replacement id, for use if the version's original id is taken."""
         deleted = self.entry.record
-        digest = sha256(deleted.version_id + deleted.group).digest()
+        return self._derive_id(order, b"%d %b" % (deleted.modified_ms, deleted.etag))
+
+    def _possible_ids(self, order: int) -> tuple[bytes, ...]:
+        """Return the ids of the restored version. Earlier releases derived one from the group."""
+        deleted = self.entry.record
+        earlier = self._derive_id(order, deleted.group)
+        return deleted.version_id, self.fallback_version_id(order), earlier
+
+    def _derive_id(self, order: int, identity: bytes) -> bytes:
+        digest = sha256(self.entry.record.version_id + identity).digest()
         return make_version_id(order, digest[:RANDOM_SIZE_BYTES])
 
 
@@ -138,7 +149,11 @@ def _compare_with_past(context: KeyRewindState) -> RestoreAction:
     if is_same_write(wanted, current.record):
         return RestoreAction.NONE if has_same_settings else RestoreAction.UPDATE
     # A new version cannot have the old time, so an earlier rewind's copy is as close as it gets.
-    is_copy = bool(current.record.version_id) and _has_same_content(wanted, current.record)
+    is_copy = (
+        bool(current.record.version_id)
+        and has_same_content(wanted, current.record)
+        and wanted.storage_class == current.record.storage_class
+    )
     if is_copy and has_same_settings and not context.can_be_current_again:
         return RestoreAction.NONE
     return RestoreAction.REPLACE
@@ -153,7 +168,7 @@ def decide_copy(context: KeyRewindState) -> RestoreAction:
         return RestoreAction.DAMAGED
     if current is None:
         return RestoreAction.RESTORE
-    is_copy = _has_same_content(wanted, current.record) and wanted.tags == current.record.tags
+    is_copy = has_same_content(wanted, current.record) and wanted.tags == current.record.tags
     return RestoreAction.NONE if is_copy else RestoreAction.KEEP
 
 
@@ -201,19 +216,20 @@ def _usage_of(version: ObjectEntry | None) -> UsageAmount:
 
 def is_same_write(one: ObjectRecord, other: ObjectRecord) -> bool:
     """Return whether two object records come from the same write, even if one was re-encoded."""
-    return (one.version_id, one.order, one.modified_ms, _content_fields(one)) == (
+    return (one.version_id, one.order, one.modified_ms, content_fields(one)) == (
         other.version_id,
         other.order,
         other.modified_ms,
-        _content_fields(other),
+        content_fields(other),
     )
 
 
-def _has_same_content(one: ObjectRecord, other: ObjectRecord) -> bool:
-    return one.group == other.group and _content_fields(one) == _content_fields(other)
+def has_same_content(one: ObjectRecord, other: ObjectRecord) -> bool:
+    """Compare data and headers. Blob groups do not count, because a move changes only one record."""
+    return content_fields(one) == content_fields(other)
 
 
-def _content_fields(record: ObjectRecord) -> tuple[object, ...]:
+def content_fields(record: ObjectRecord) -> tuple[object, ...]:
     return (
         record.size_bytes,
         record.etag,

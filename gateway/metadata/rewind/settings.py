@@ -29,11 +29,13 @@ class SettingsPlan(NamedTuple):
     """The settings that a bucket will have after a rewind.
 
     `by` lists whose changes are undone. It includes lifecycle if they edited the lifecycle rules.
+    `unmatched_requesters` are those of the request of whom no change to a setting was found.
     """
 
     record: BucketRecord
     outcome: RewindSettingsResult
     by: tuple[str, ...]
+    unmatched_requesters: tuple[str, ...] = ()
 
 
 async def plan_settings(
@@ -54,6 +56,7 @@ async def plan_settings(
             current,
             RewindSettingsResult(uncertain=tuple(RECORD_FIELDS_BY_SETTING)),
             tuple(sorted(by)),
+            tuple(sorted(by)),
         )
     record = closest_valid_settings(current, replay.state) if restore else current
     different = differing_settings(record, replay.state)
@@ -64,9 +67,10 @@ async def plan_settings(
         different=different,
         uncertain=tuple(sorted(replay.overwritten)),
     )
+    unmatched = tuple(sorted(set(by) - replay.matched))
     if "lifecycle" in replay.touched:
         by = {*by, requesters.LIFECYCLE}
-    return SettingsPlan(record, outcome, tuple(sorted(by)))
+    return SettingsPlan(record, outcome, tuple(sorted(by)), unmatched)
 
 
 def without_name_bound_settings(record: BucketRecord) -> BucketRecord:

@@ -16,7 +16,7 @@ class Burst:
 
     `requester` is empty if an earlier release recorded them. `updated` counts changes to tags, ACLs
     and locks, and `settings` names the bucket's settings that changed. `first_loss_us` is the time
-    of the first delete or overwrite.
+    of the first delete or overwrite. An append is neither.
     """
 
     requester: str
@@ -29,6 +29,7 @@ class Burst:
     updated: int = 0
     settings: tuple[str, ...] = ()
     first_loss_us: int | None = None
+    appended: int = 0
 
     @property
     def losses(self) -> int:
@@ -42,6 +43,7 @@ class Burst:
         self.deleted += other.deleted
         self.deleted_versions += other.deleted_versions
         self.updated += other.updated
+        self.appended += other.appended
         if other.first_loss_us is not None:
             self.first_loss_us = min(self.first_loss_us or other.first_loss_us, other.first_loss_us)
         if other.settings:
@@ -66,6 +68,8 @@ def count_changes(
     for change in changes:
         counted = Burst(change.requester, change.time_us, change.time_us, settings=change.settings)
         match change.kind:
+            case kind if change.is_append:
+                counted.appended = int(kind is ChangeKind.PUT)
             case ChangeKind.PUT if change.retained_bytes is None:
                 counted.created = 1
             case ChangeKind.PUT:

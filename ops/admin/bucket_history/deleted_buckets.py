@@ -263,6 +263,7 @@ class DeletedBucketService:
                 created_us=now_us,
                 generation=old.generation + 1,
                 settings=plan.outcome,
+                unmatched_requesters=plan.unmatched_requesters,
                 has_future_dates=has_future_dates(decode_head(head), old, now_us),
             )
             writes += (*recorded, *running_rewind_writes(rewind))

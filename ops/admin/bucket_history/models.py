@@ -93,10 +93,12 @@ class RewindTotals:
     conflicts: int = 0
     unattributed: int = 0
     """The number of items that were skipped because it is unknown who changed them."""
+    appended: int = 0
+    """The number of keys that keep a change to undo, because others have appended to them since."""
 
     @property
     def failed(self) -> int:
-        return self.over_quota + self.damaged + self.conflicts + self.unattributed
+        return self.over_quota + self.damaged + self.conflicts + self.unattributed + self.appended
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +116,10 @@ class RewindSettings:
 
 @dataclass(frozen=True, slots=True)
 class SkippedKey:
-    """A key that a rewind skipped. `action` is keep, over_quota, damaged, conflict or unattributed."""
+    """A key that a rewind skipped.
+
+    `action` is keep, over_quota, damaged, conflict, unattributed or appended.
+    """
 
     key: str
     action: str
@@ -150,6 +155,8 @@ class RewindView:
     skipped: tuple[SkippedKey, ...] = ()
     has_future_dates: bool = False
     """Whether a wrong clock has dated changes, so that `time_us` may select the wrong state."""
+    unmatched_requesters: tuple[str, ...] = ()
+    """The requesters in `by` that matched no change. It is empty until the rewind is done."""
 
     @property
     def undo_requester(self) -> str:
@@ -194,6 +201,7 @@ class RewindPreview:
     """A page of the changes that a rewind would make, in no particular order, and their totals.
 
     If `next` is set, pass it as `after` to continue. A page may be empty even then.
+    The last page has the `unmatched_requesters`: those in `by` that matched no change.
     """
 
     time_us: int
@@ -203,3 +211,4 @@ class RewindPreview:
     has_future_dates: bool = False
     by: str = ""
     settings: RewindSettings = RewindSettings()
+    unmatched_requesters: tuple[str, ...] = ()

@@ -153,6 +153,7 @@ class RewindService:
             scope=target.scope,
             created_us=self._clock.now_ns() // 1000,
             settings=target.settings.outcome,
+            unmatched_requesters=target.settings.unmatched_requesters,
             has_future_dates=target.has_future_dates,
         )
         compares = (*target.compares, key_absent_condition(key))
@@ -245,6 +246,7 @@ class RewindService:
             planner = RestorePlanner(self._metadata, scope)
             position: RewindPosition | None
             position = _parse_position(after) if after else await walk.first_position()
+            unmatched = (position if after else settings).unmatched_requesters
             deadline = self._clock.monotonic() + PREVIEW_PAGE_SECONDS_MAX
             restores: list[Restore] = []
             while position is not None:
@@ -255,7 +257,10 @@ class RewindService:
                         destination, some, position.rewind_pass, planned
                     )
                     restores += found
-                position = step.position and msgspec.structs.replace(step.position, planned=planned)
+                unmatched = planner.without_matched(unmatched)
+                position = step.position and msgspec.structs.replace(
+                    step.position, planned=planned, unmatched_requesters=unmatched
+                )
                 if len(restores) >= PREVIEW_CHANGES_PER_PAGE or self._clock.monotonic() >= deadline:
                     break
         return RewindPreview(
@@ -266,6 +271,7 @@ class RewindService:
             has_future_dates,
             " ".join(scope.by),
             _settings_view(settings.outcome),
+            unmatched if position is None else (),
         )
 
     async def rewinds(self, bucket: str) -> list[RewindView]:
@@ -389,4 +395,5 @@ def _rewind_view(rewind: RewindRecord) -> RewindView:
         with_settings=scope.with_settings,
         settings=_settings_view(rewind.settings),
         skipped=tuple(SkippedKey(key.decode(), action) for action, key in rewind.skipped),
+        unmatched_requesters=rewind.unmatched_requesters if rewind.state == DONE else (),
     )

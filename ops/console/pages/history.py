@@ -45,7 +45,7 @@ routes = Routes()
 RETENTION_DAY_CHOICES: Final = (7, 1, 30, 90)
 """The lengths of history that the console offers. The first is the default."""
 PREVIEW_ROWS_MAX: Final = 200
-_FAILED_ACTIONS: Final = ("over_quota", "damaged", "conflict", "unattributed")
+_FAILED_ACTIONS: Final = ("over_quota", "damaged", "conflict", "unattributed", "appended")
 
 T = TypeVar("T")
 

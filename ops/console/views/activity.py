@@ -89,7 +89,9 @@ def summarize_activity(page: ActivityPage, since_us: int, now_us: int) -> Activi
 
 def _select_bursts(bursts: Sequence[Burst]) -> list[Burst]:
     """Choose the bursts of changes to display, newest first. `bursts` has the oldest first."""
-    by_size = sorted(bursts, key=lambda burst: (burst.losses + burst.updated, burst.created))
+    by_size = sorted(
+        bursts, key=lambda burst: (burst.losses + burst.updated, burst.created + burst.appended)
+    )
     selected = by_size[-BURSTS_MAX:]
     selected += [each for each in bursts if each.settings and each not in selected][-BURSTS_MAX:]
     latest = [each for each in bursts if each.losses][-LATEST_BURSTS_SHOWN:]

@@ -71,6 +71,7 @@ _COUNTER_BY_ACTION: Final = {
     RestoreAction.DAMAGED: "damaged",
     RestoreAction.CONFLICT: "conflicts",
     RestoreAction.UNATTRIBUTED: "unattributed",
+    RestoreAction.APPENDED: "appended",
 }
 
 log = logging.getLogger("ostraka.keeper.rewind")
@@ -187,6 +188,7 @@ class Rewinder:
             position=step.position,
             counts=count_restores(rewind.counts, done),
             skipped=_with_skipped_keys(rewind.skipped, done),
+            unmatched_requesters=restorer.unmatched_requesters,
             error="",
         )
         return self._with_final_state(rewind, DONE) if step.position is None else rewind

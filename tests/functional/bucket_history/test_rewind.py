@@ -13,7 +13,7 @@ from ops.cli.admin.client import AdminRequestError, call
 from tests.functional.conftest import error_of
 from tests.support.cluster_clients import admin
 from tests.support.cluster_clients import client_of as cluster_client
-from tests.support.iam_clients import client_of, policy
+from tests.support.iam_clients import User, client_of, policy
 from tests.support.local_cluster import OSTRAKA, ClusterFailed, LocalCluster
 from tests.support.minio_admin import AdminApi
 from tests.support.store_process import PROGRAM, StoreProcess, served
@@ -101,6 +101,43 @@ def test_a_rewind_undoes_mistakes_and_prints_the_command_that_undoes_it(store, s
     assert store.admin("bucket", "rewind", bucket)["totals"] == plan["totals"]
     assert store.admin(*shlex.split(done.stdout.splitlines()[-1])[2:])["state"] == "done"
     assert contents(s3, bucket) == after
+
+
+def test_damaged_logs_and_unmatched_requesters_are_named(store, s3, bucket):
+    iam, log = client_of(store, "iam", *store.credentials), {"Bucket": bucket, "Key": "app.log"}
+    user = User(store, iam, "other")
+    iam.put_user_policy(UserName="other", PolicyName="all", PolicyDocument=policy("Allow", "s3:*"))
+    s3.put_object(**log, Body=b"1")
+    command = ("bucket", "rewind", bucket, "--to", now(), "--by", user.key, "--by", "typo")
+    user.s3.put_object(**log, Body=b"X", WriteOffsetBytes=1)
+    s3.put_object(**log, Body=b"2", WriteOffsetBytes=2)
+    s3.copy_object(**log, CopySource=log, MetadataDirective="REPLACE")
+    s3.put_object(**log, Body=b"3", WriteOffsetBytes=3)
+
+    plan = store.admin(*command, "--dry-run")
+    assert (plan["totals"]["appended"], plan["unmatched_requesters"]) == (1, ["typo"])
+    for options, status in ((("--dry-run",), 0), ((), 1)):
+        result = store.run_admin(*command, *options)
+        assert result.exit_code == status
+        for expected in ("app.log", "without --by", "--by typo matched no change"):
+            assert expected in result.output
+    assert s3.get_object(**log)["Body"].read() == b"1X23"
+
+
+@pytest.mark.parametrize("versioning", ["", "Enabled", "Suspended"])
+def test_the_summary_counts_appends_apart_from_overwrites(store, s3, bucket, versioning):
+    if versioning:
+        s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": versioning})
+    for key, size in (("short", 1), ("long", 2), ("merged", 6)):
+        for offset in range(size):
+            s3.put_object(Bucket=bucket, Key=key, Body=b"1", WriteOffsetBytes=offset)
+    summary = store.run_admin("bucket", "changes", bucket, "--summary").stdout
+    assert "6 appended" in summary
+    assert "first loss" not in summary
+    if not versioning:
+        s3.rename_object(Bucket=bucket, Key="short", RenameSource="long")
+        (burst,) = store.admin("bucket", "changes", bucket, "--summary")
+        assert (burst["appended"], burst["overwritten"]) == (6, 1)
 
 
 def test_past_changes_are_listed_by_time_with_their_requesters(store, s3, bucket):

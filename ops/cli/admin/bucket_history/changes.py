@@ -102,7 +102,11 @@ def _print_summary(options: AdminOptions, bucket: str, bursts: list[Burst]) -> N
 
 
 def _burst_rows(burst: Burst) -> Iterator[tuple[object, ...]]:
-    counts = {"updated": burst.updated, "deleted by version ID": burst.deleted_versions}
+    counts = {
+        "appended": burst.appended,
+        "updated": burst.updated,
+        "deleted by version ID": burst.deleted_versions,
+    }
     other = [*(f"{count} {label}" for label, count in counts.items() if count), *burst.settings]
     yield (
         exact_time_text(burst.first_us - 1),

@@ -43,6 +43,11 @@ _FUTURE_DATES_WARNING: Final = (
     "warning: a wrong clock has dated part of this history in the future, so this time may select"
     " the wrong state. Check the objects, or rewind to a snapshot"
 )
+_APPENDED_REMEDY: Final = (
+    "the keys that others appended to are still damaged, because restoring them would drop those"
+    " appends. Download each one, rewind it with --key and without --by, then append the good data"
+    " again"
+)
 _TARGET_MISSING_MESSAGE: Final = "give the time or snapshot with --to, like --to '2h ago'"
 
 
@@ -196,9 +201,16 @@ def _print_preview(options: AdminOptions, bucket: str, request: RewindRequest) -
     if page.has_future_dates:
         print_message(_FUTURE_DATES_WARNING, err=True)
     if options.as_json:
-        settings = json.dumps(asdict(page.settings))
-        typer.echo(f'], "totals": {json.dumps(asdict(totals))}, "settings": {settings}}}')
+        rest = {
+            "totals": asdict(totals),
+            "settings": asdict(page.settings),
+            "unmatched_requesters": page.unmatched_requesters,
+        }
+        typer.echo("], " + json.dumps(rest).removeprefix("{"))
     else:
+        if totals.appended:
+            print_message(_APPENDED_REMEDY)
+        _warn_of_unmatched(page.unmatched_requesters)
         _print_settings(page.settings, with_settings=request.with_settings, is_dry_run=True)
         print_message(f"nothing was changed; the result would be: {_totals_text(totals)}")
 
@@ -251,11 +263,14 @@ def print_rewind_result(options: AdminOptions, rewind: RewindView) -> None:
         return
     totals = rewind.totals
     print_message(f"{rewind.outcome}: {_totals_text(totals)}")
+    _warn_of_unmatched(rewind.unmatched_requesters)
     if rewind.state == DONE and totals == RewindTotals():
         print_message(_no_changes_text(rewind))
     if rewind.state == FAILED:
         print_message(f"the rewind failed: {rewind.error}", err=True)
     _print_skipped(rewind)
+    if totals.appended:
+        print_message(_APPENDED_REMEDY)
     _print_settings(rewind.settings, with_settings=rewind.with_settings)
     if totals.over_quota:
         print_message("raise the quota, then run:")
@@ -273,6 +288,15 @@ def print_rewind_result(options: AdminOptions, rewind: RewindView) -> None:
         typer.echo(f"  {rewind_command(options, rewind.into or rewind.bucket, *undo)}")
 
 
+def _warn_of_unmatched(requesters: tuple[str, ...]) -> None:
+    for name in requesters:
+        print_message(
+            f"warning: --by {escape_unprintable(name)} matched no change. Check the time, and give"
+            " the requester as `bucket changes --summary` shows it",
+            err=True,
+        )
+
+
 def _print_skipped(rewind: RewindView) -> None:
     totals = rewind.totals
     kept = (
@@ -284,6 +308,7 @@ def _print_skipped(rewind: RewindView) -> None:
         ("conflict", totals.conflicts, "deleted version", " whose place others have taken"),
         ("unattributed", totals.unattributed, "key", " with changes by an unknown requester"),
         ("over_quota", totals.over_quota, "object", ", because a quota was reached"),
+        ("appended", totals.appended, "key", " that others appended to after the damage"),
     ):
         if not count:
             continue

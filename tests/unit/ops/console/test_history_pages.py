@@ -87,6 +87,26 @@ def test_incomplete_rewind_names_what_it_did_not_restore():
         assert expected in text
 
 
+def test_result_and_preview_name_damaged_logs_and_unmatched_requesters():
+    totals, names = RewindTotals(appended=1), ("typo",)
+    skipped, changes = (
+        (SkippedKey("log", "appended"),),
+        (PlannedChange("log", "appended", 1, 0, ""),),
+    )
+    responses = {
+        "rewinds/1": replace(DONE, totals=totals, skipped=skipped, unmatched_requesters=names),
+        "rewind-preview": RewindPreview(NOW_US, changes, totals, None, unmatched_requesters=names),
+    }
+    for address in ("/history/rewind?bucket=b&id=1", "/history/preview?bucket=b&at=s"):
+        text = page(address, responses)
+        for expected in ("log Appended to", "Download each", "for: typo", "not restore everything"):
+            assert expected in text
+
+
+def test_activity_counts_appends():
+    assert "app 500 appends" in history_page([Burst("app", NOW_US, NOW_US, appended=500)])
+
+
 def test_long_preview_lists_failures_first():
     changes = [PlannedChange("a", "restore", 1, 0, "")] * PREVIEW_ROWS_MAX
     changes.append(PlannedChange("z", "over_quota", 1, 0, ""))

@@ -8,15 +8,19 @@ from msgspec.structs import replace
 from gateway.domain.notifications import EventCause
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
+from gateway.metadata.objects import appends
+from gateway.metadata.records import PartRef
 from gateway.metadata.rewind.replay import KeyReplay
+from ops.admin.bucket_history import rewinds
 from ops.admin.bucket_history.activity import Burst, count_changes
-from ops.admin.bucket_history.models import RewindRequest, RewindSettings, RewindTotals
+from ops.admin.bucket_history.models import RewindRequest, RewindSettings, RewindTotals, SkippedKey
 from ops.admin.errors import AdminError
 from ops.cli.admin.bucket_history.changes import _print_summary
 from ops.cli.admin.options import AdminOptions
 from ops.config.past_times import parse_past_time_us
+from ops.keeper.bucket_history import rewind_walk
 from tests.support.doubles.history_keeper import KEEP_SECONDS
-from tests.support.doubles.metadata_doubles import OWNER
+from tests.support.doubles.metadata_doubles import OWNER, stored
 from tests.support.doubles.versioned_bucket import ENABLED, SUSPENDED, delete, put, versions_of
 from tests.unit.ops.keeper.bucket_history.test_rewind import NAMES, Store, in_event_loop
 
@@ -30,6 +34,31 @@ class Client:
         if (await settings_of(self.store)).versioning:
             record = replace(record, order=self.store.clock.now_ns())
         return await put(self.store, key, record, cause=self.cause)
+
+    async def append(self, key):
+        """Append with a merge of the whole object, which leaves no blob in common."""
+        metadata, new = self.store.metadata, self.store.record()
+        entry, previous = await metadata.lookup("bucket", key, OWNER)
+        old, stamp = previous.record, metadata.versions.next_version_stamp(entry, previous)
+        data = replace(new.data, size_bytes=old.size_bytes + 1)
+        part = PartRef(number=max(old.etag_parts, 1) + 1, data=data)
+        record = replace(
+            appends.with_appended_part(old, appends.AppendPlan(), part),
+            etag=new.group,
+            etag_parts=part.number,
+            modified_ms=new.modified_ms,
+            commit_id=new.commit_id,
+            version_id=stamp.version_id,
+            order=stamp.order,
+        )
+        return await metadata.commits.commit(
+            entry,
+            previous.record_key,
+            record,
+            stored=stored(new),
+            previous=previous,
+            cause=self.cause,
+        )
 
     async def delete(self, key):
         await delete(self.store, key, cause=self.cause)
@@ -72,11 +101,22 @@ async def test_only_the_honest_changes_remain(versioning, seed):
     chance = random.Random(seed)
     expected = {key: (await thief.put(key)).etag for key in NAMES[:3]}
     request, written = RewindRequest(time_us=store.now_us(), by="thief"), set()
-    for _ in range(70):
-        key, kind = chance.choice(NAMES), chance.randrange(7)
-        if kind == 0:
+    logs, recreated, damaged = set[bytes](), set[bytes](), set[bytes]()  # ETags
+    for _ in range(90):
+        key, kind = chance.choice(NAMES), chance.randrange(10)
+        found, intended = (await etags(store)).get(key), expected.get(key)
+        if kind == 7 and found:
+            await thief.append(key)
+        elif kind > 7 and found:
+            expected[key] = (await honest.append(key)).etag
+            logs.add(expected[key])
+            if found != intended or found in damaged | recreated:
+                damaged.add(expected[key])
+        elif kind == 0 or kind > 7:
             expected[key] = (await honest.put(key)).etag
             written.add(expected[key])
+            if intended and not found:
+                (damaged if intended in logs else recreated).add(expected[key])
         elif kind == 1 and key in await store.objects():
             await honest.delete(key)
             expected.pop(key, None)
@@ -92,12 +132,15 @@ async def test_only_the_honest_changes_remain(versioning, seed):
     done = await store.finish(started)
     store.faulty.lost_responses = 0.0
     assert await etags(store) == expected
-    assert done.is_complete
+    named = {SkippedKey(key, "appended") for key in expected if expected[key] in damaged}
+    assert (set(done.skipped), done.is_complete) == (named, not named)
     assert done.totals == preview.totals
     if versioning == ENABLED:
-        assert written <= {each.etag for key in NAMES for each in await versions_of(store, key)}
+        assert written | logs <= {
+            each.etag for key in NAMES for each in await versions_of(store, key)
+        }
     await store.rewind(snapshot=done.undo_snapshot)
-    await store.rewind(time_us=request.time_us, by="thief")
+    assert set((await store.rewind(time_us=request.time_us, by="thief")).skipped) == named
     assert await etags(store) == expected
     await store.check_without_history()
 
@@ -312,6 +355,33 @@ async def test_a_change_without_a_requester_is_named_if_it_becomes_current_again
     assert (await store.rewind(time_us=then, by="thief")).is_complete
 
 
+@in_event_loop
+async def test_each_requester_without_a_change_is_named_also_in_a_repeated_rewind(monkeypatch):
+    monkeypatch.setattr(rewind_walk, "ITEMS_PER_STEP", 1)
+    monkeypatch.setattr(rewinds, "PREVIEW_CHANGES_PER_PAGE", 1)
+    store, honest, thief = await open_store(ENABLED)
+    old = await Client(store, "earlier").put("b")
+    then = store.now_us()
+    await thief.put("a")
+    await Client(store, "replaced").put("b")
+    await honest.put("b")
+    await Client(store, "pruner").delete_version("b", old)
+    await Client(store, "tagger").configure(tags=(("a", "b"),))
+    by = "thief thie earlier replaced pruner tagger"
+    request = RewindRequest(time_us=then, by=by)
+    page = await store.service.preview("bucket", request, "")
+    assert page.next
+    while page.next:
+        assert not page.unmatched_requesters
+        page = await store.service.preview("bucket", request, page.next)
+    assert page.unmatched_requesters == ("earlier", "thie")
+    for _ in range(2):
+        started = await store.service.start("bucket", request)
+        assert not started.unmatched_requesters
+        done = await store.finish(started)
+        assert (done.unmatched_requesters, done.is_complete) == (("earlier", "thie"), True)
+
+
 def test_a_state_that_depends_on_who_made_an_unknown_change_is_never_trusted():
     template = Store().record()
     for seed in range(3000):
@@ -323,7 +393,7 @@ def test_a_state_that_depends_on_who_made_an_unknown_change_is_never_trusted():
             if before is not None and chance.random() < 0.4:
                 versions.pop()
             else:
-                record = replace(template, order=order, group=bytes([order]))
+                record = replace(template, order=order, etag=bytes([order]))
                 versions.append(ObjectEntry(b"key", record, order))
             for replay, unknown in ((known, ""), (as_thief, "thief"), (as_honest, "honest")):
                 replay.apply(before, versions[-1], requester or unknown)
