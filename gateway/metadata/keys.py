@@ -52,6 +52,7 @@
     h/traffic/u<gateway 8>          a gateway's recent usage by tenant (leased)
     h/space                         trend of used drive space
     h/size/<bucket 8>               trend of a bucket's size
+    h/history/<account id>          trend of an account's default history
     m/window/<number 8>             write windows, which limit how late a new blob can be committed
     m/reading/<group 16><lease 8>   a long read of the group, with the object's size (leased)
     m/windowed                      present once any write window has been opened
@@ -147,6 +148,7 @@ TRAFFIC = b"h/traffic/"
 TENANT_USAGE = TRAFFIC + b"u"
 SPACE_TREND = b"h/space"
 BUCKET_SIZE_TRENDS = b"h/size/"
+HISTORY_TRENDS = b"h/history/"
 METADATA_REBUILT = b"m/rebuilt"
 DESTINATIONS = b"t/"
 EVENTS = b"q/"

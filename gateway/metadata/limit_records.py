@@ -88,3 +88,5 @@ class HistoryLimitRecord(Record, frozen=True, kw_only=True):
     """The ids of the accounts whose on-by-default bucket history has reached its size limit."""
 
     accounts: tuple[str, ...]
+    changes_max: int = 0
+    """The default limit on changes that the keeper has derived, or 0 if it has not."""

@@ -47,6 +47,7 @@ _EXCLUDED_PREFIXES = (
     keys.TRAFFIC,
     keys.SPACE_TREND,
     keys.BUCKET_SIZE_TRENDS,
+    keys.HISTORY_TRENDS,
     keys.USAGE,
     keys.USAGE_CHECKPOINT,
     keys.USAGE_WATCH_MARK,

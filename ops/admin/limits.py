@@ -25,7 +25,6 @@ from gateway.metadata.limit_records import QuotaRecord, StoreSettings, UsageReco
 from gateway.metadata.records import RecordError, decode
 from gateway.metadata.settings.quotas import Quotas
 from gateway.metadata.store import Metadata
-from ops.keeper.bucket_history.account_limits import history_change_limit
 from ops.keeper.buckets.counts import UsageCounter
 from ops.keeper.gc.orphan_ledger import retention_hours
 from ops.keeper.job_status import RetainedAmount
@@ -137,6 +136,7 @@ class SettingsView:
     """The compression mode of buckets without their own, or None from an earlier release."""
     small_objects_on_ssd_bytes: int | None = None
     """The size up to which new objects go to the SSDs, and above which to hard disks. 0 is off."""
+    is_history_max_changes_automatic: bool = False
 
 
 class QuotaService:
@@ -301,7 +301,7 @@ def _to_limits(quota: Quota | None) -> QuotaLimits | None:
     return None if quota is None else QuotaLimits(*quota)
 
 
-def settings_view(settings: StoreSettings) -> SettingsView:
+def settings_view(settings: StoreSettings, changes_max: int) -> SettingsView:
     return SettingsView(
         settings.default_encryption or NO_ENCRYPTION,
         settings.bucket_metrics,
@@ -309,6 +309,7 @@ def settings_view(settings: StoreSettings) -> SettingsView:
         parse_recovery_speed(settings.recovery_speed).value,
         settings.default_keep_seconds,
         settings.history_max_bytes or None,
-        history_change_limit(settings),
+        changes_max,
         effective_compression("", settings.default_compression),
+        is_history_max_changes_automatic=not settings.history_max_changes,
     )

@@ -191,8 +191,16 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the sweep halted because many objects on the drives have no metadata record"
           runbook_url: ops/runbooks/OstrakaSweepHalted.md
+      - alert: OstrakaHistoryAtLimit
+        # At the limit, expiry lets writes through now and then. That must not reset the alert.
+        expr: max by (job) (max_over_time(ostraka_health_problems{problem="history_at_limit"}[5m])) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: an account's writes are rejected because its history is at its limit"
+          runbook_url: ops/runbooks/OstrakaHistoryAtLimit.md
       - alert: OstrakaHistorySpaceLow
-        expr: max by (job) (ostraka_health_problems{problem=~"history_fills_drives|history_fills_metadata|history_at_limit|history_near_limit"}) > 0
+        expr: max by (job) (ostraka_health_problems{problem=~"history_fills_drives|history_fills_metadata|history_limit_ahead|history_near_limit"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -207,6 +207,20 @@ tests:
               summary: 's: the sweep halted because many objects on the drives have no metadata record'
               runbook_url: ops/runbooks/OstrakaSweepHalted.md
       - {eval_time: 20m, alertname: OstrakaSweepHalted}
+  # An account is at its history limit, except when some of its history has just expired.
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="history_at_limit",severity="critical"}', values: '0x5 1 0 1 0 1 0x15'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: OstrakaHistoryAtLimit}
+      - eval_time: 9m
+        alertname: OstrakaHistoryAtLimit
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'critical'}
+            exp_annotations:
+              summary: "s: an account's writes are rejected because its history is at its limit"
+              runbook_url: ops/runbooks/OstrakaHistoryAtLimit.md
+      - {eval_time: 20m, alertname: OstrakaHistoryAtLimit}
   # Bucket history fills the drives and does not expire, until an operator steps in.
   - interval: 1m
     input_series:

@@ -8,7 +8,8 @@ from ops.config.errors import ConfigError
 from ops.config.quantities import parse_duration
 
 DEFAULT_HISTORY_SUGGESTION: Final = (
-    "deletes and overwrites in new buckets cannot be undone. To keep a week of history, run:"
+    "deletes and overwrites in new buckets cannot be undone. To keep a week of history, up to a"
+    " limit at which an account's writes fail (see `ostraka admin settings show`), run:"
     " ostraka admin settings set --default-keep 7d"
 )
 _DAY_SECONDS: Final = 86_400

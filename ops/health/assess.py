@@ -90,7 +90,9 @@ def assess_health(inputs: HealthInputs) -> Health:
         *request_problems(inputs),
     ]
     if isinstance(inputs.metadata, ObservedEtcdState):
-        is_otherwise_ok = not any(KINDS[problem.code].effect for problem in problems)
+        is_otherwise_ok = not any(
+            KINDS[one.code].effect for one in problems if one.code != Code.HISTORY_AT_LIMIT
+        )
         problems += machine_problems(gather_stop_evidence(inputs), is_otherwise_ok=is_otherwise_ok)
     problems += list(job_problems(keeper.stalled_jobs, problems))
     proven = tolerance_if_restarted_drives_are_lost(inputs, cluster, drives, tolerance.drives)

@@ -7,6 +7,7 @@ from ops.health.drives import Drive
 from ops.health.inputs import HealthInputs, ObservedEtcdState
 from ops.health.problems import Code, problem
 from ops.health.result import Problem
+from ops.keeper.bucket_history.limit_rules import CHANGE_SIZE_BYTES
 from ops.text.units import size_text
 from placement.cluster_map import ClusterMap, DriveState
 
@@ -14,8 +15,6 @@ USED_SHARE_MAX: Final = 0.7
 """The used fraction of space at which to warn about history. It is low, as deletes free nothing."""
 HISTORY_TO_FREE_RATIO_MIN: Final = 1 / 3
 """The minimum size of bucket history, relative to the free space, that causes a space warning."""
-RECORD_SIZE_BYTES: Final = 900
-"""The metadata size of one overwrite or delete in bucket history, for keys of about 40 bytes."""
 SEQUENCER_STALLED_SECONDS: Final = 120
 EXPIRY_STALLED_SECONDS: Final = 3600
 _FULL_PERCENT: Final = 100
@@ -36,6 +35,10 @@ def history_problems(
     for account, percent in history.limit_percents.items():
         code = Code.HISTORY_AT_LIMIT if percent >= _FULL_PERCENT else Code.HISTORY_NEAR_LIMIT
         yield problem(code, account=account, percent=percent)
+    for one in history.limit_forecasts:
+        yield problem(
+            Code.HISTORY_LIMIT_AHEAD, account=one.account, limit=one.limit, eta_seconds=one.seconds
+        )
     with_parity = history.size_bytes * cluster.scheme.width // cluster.scheme.k
     if percent := _history_warning_percent(with_parity, *_drive_space(drives)):
         yield problem(Code.HISTORY_FILLS_DRIVES, percent=percent, size=size_text(with_parity))
@@ -43,7 +46,7 @@ def history_problems(
         return
     metadata = inputs.metadata
     stores = metadata.members if isinstance(metadata, ObservedEtcdState) else [metadata]
-    in_metadata = history.records * RECORD_SIZE_BYTES
+    in_metadata = history.records * CHANGE_SIZE_BYTES
     percents = [_history_warning_percent(in_metadata, s.size_bytes, s.quota_bytes) for s in stores]
     if percent := max(percents, default=0):
         yield problem(Code.HISTORY_FILLS_METADATA, percent=percent, size=size_text(in_metadata))

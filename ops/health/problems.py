@@ -78,6 +78,7 @@ class Code(StrEnum):
     HISTORY_FILLS_DRIVES = auto()
     HISTORY_FILLS_METADATA = auto()
     HISTORY_AT_LIMIT = auto()
+    HISTORY_LIMIT_AHEAD = auto()
     HISTORY_NEAR_LIMIT = auto()
     HISTORY_NOT_NUMBERED = auto()
     HISTORY_NOT_EXPIRING = auto()
@@ -231,7 +232,9 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.METADATA_OPTION_MISSING: _POSTGRES_RISK,
     Code.HISTORY_FILLS_DRIVES: ProblemKind(_WARNING, _NONE, "space", "OstrakaHistorySpaceLow"),
     Code.HISTORY_FILLS_METADATA: ProblemKind(_WARNING, _NONE, "space", "OstrakaHistorySpaceLow"),
-    Code.HISTORY_AT_LIMIT: ProblemKind(_WARNING, _NONE, "space", "OstrakaHistorySpaceLow"),
+    # One account must not fail the uptime check of the whole store.
+    Code.HISTORY_AT_LIMIT: ProblemKind(_CRITICAL, _DEGRADED, "space", "OstrakaHistoryAtLimit"),
+    Code.HISTORY_LIMIT_AHEAD: ProblemKind(_WARNING, _NONE, "space", "OstrakaHistorySpaceLow"),
     Code.HISTORY_NEAR_LIMIT: ProblemKind(_WARNING, _NONE, "space", "OstrakaHistorySpaceLow"),
     Code.HISTORY_NOT_NUMBERED: ProblemKind(_WARNING, _NONE, "requests", "OstrakaHistoryStalls"),
     Code.HISTORY_NOT_EXPIRING: ProblemKind(_WARNING, _NONE, "space", "OstrakaHistoryStalls"),

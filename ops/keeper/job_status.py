@@ -311,6 +311,14 @@ class RetainedAmount(msgspec.Struct):
     size_bytes: int = 0
 
 
+class LimitForecast(msgspec.Struct, frozen=True, order=True):
+    """In how many `seconds` an account's history will reach its `limit`: "changes" or "bytes"."""
+
+    seconds: int = 0
+    account: str = ""
+    limit: str = ""
+
+
 class BucketHistoryStatus(JobStatus):
     """The size of the histories of `buckets`, in total and for the `largest` ones by name.
 
@@ -330,6 +338,7 @@ class BucketHistoryStatus(JobStatus):
     """The used percentage of the history limit, by id of the accounts that are near or at it."""
     future_seconds: dict[str, int] = {}
     """By bucket name, how many seconds in the future a wrong clock has dated its history."""
+    limit_forecasts: list[LimitForecast] = []
 
 
 class OfflineDrivesStatus(JobStatus):

@@ -63,6 +63,7 @@ from ops.store.clients import Clients, build_context
 from ops.store.drive_rest import should_let_drives_idle
 from ops.store.map_store import MapStore
 from ops.store.metadata_age import DeletionGuard
+from ops.store.metadata_room import measure_metadata_room
 from ops.store.time.clock import StoreClock
 from placement.cluster_map import DriveState
 from placement.ids import DriveId
@@ -147,7 +148,12 @@ class BackgroundJobs:
         self.rewinds = Rewinder(
             clients.metadata, clients.clock, clients.randomness, lambda: clients.objects.schemes
         )
-        self.bucket_history = BucketHistoryJob(clients.metadata, clients.clock, self._may_delete)
+        self.bucket_history = BucketHistoryJob(
+            clients.metadata,
+            clients.clock,
+            self._may_delete,
+            lambda: measure_metadata_room(clients),
+        )
         self._event_targets = EventSender(clients.clock)
         self.notifications = EventDelivery(
             clients.metadata, clients.clock, self._event_targets.send

@@ -19,6 +19,7 @@ from gateway.domain.storage_classes import (
 from gateway.metadata import limit_changes
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
+from gateway.metadata.limit_records import StoreSettings
 from gateway.s3.history_names import KEEP_SECONDS_MAX
 from ops.admin.api.routing import Backend, signed_router
 from ops.admin.backend.backend import AdminBackend
@@ -37,9 +38,11 @@ from ops.admin.limits import (
 )
 from ops.admin.storage_schemes import BucketScheme, ClassSchemes, ValidScheme
 from ops.errors import OperationFailed
+from ops.keeper.bucket_history.account_limits import read_change_limit
 from ops.keeper.gc.orphan_rules import RETENTION_HOURS_MAX
 from ops.store.clients import Clients
 from ops.store.map_store import MapStore
+from ops.store.metadata_room import measure_metadata_room
 from placement.class_changes import with_bucket_scheme_added, with_small_objects_on_ssd
 from placement.cluster_map import ClusterMap
 from placement.drive_classes import SMALL_OBJECT_BYTES_MAX
@@ -148,7 +151,7 @@ async def clear_account_quota(backend: Backend, name: str) -> AccountView:
 async def get_settings(backend: Backend) -> SettingsView:
     """Return the store-wide settings."""
     settings = await limit_changes.read_store_settings(backend.clients.metadata)
-    return _with_map_settings(backend, settings_view(settings))
+    return await _describe_settings(backend, settings)
 
 
 @router.put("/settings")
@@ -169,10 +172,13 @@ async def change_settings(backend: Backend, new: UpdateSettingsRequest) -> Setti
         given["default_encryption"] = ""
     change = partial(msgspec.structs.replace, **given)
     settings = await limit_changes.change_settings(backend.clients.metadata, change)
-    return _with_map_settings(backend, settings_view(settings))
+    return await _describe_settings(backend, settings)
 
 
-def _with_map_settings(backend: AdminBackend, view: SettingsView) -> SettingsView:
+async def _describe_settings(backend: AdminBackend, settings: StoreSettings) -> SettingsView:
+    measure_room = partial(measure_metadata_room, backend.clients)
+    changes_max = await read_change_limit(backend.clients.metastore, settings, measure_room)
+    view = settings_view(settings, changes_max)
     size_bytes = backend.clients.topology.map.small_object_bytes
     return dataclasses.replace(view, small_objects_on_ssd_bytes=size_bytes)
 

@@ -5,8 +5,6 @@ import contextlib
 import os
 from dataclasses import replace
 
-import msgspec
-
 from gateway.metrics import DriveReads, RequestCounts
 from ops.admin.backend.deployment import DeploymentObservation
 from ops.admin.backend.readiness import why_store_is_unready
@@ -24,16 +22,15 @@ from ops.keeper.jobs import BackgroundJobs
 from ops.monitoring.drive_counts import commit_counts, drive_counts, shard_commit_counts
 from ops.monitoring.metrics import DriveCounts, StoreCounts
 from ops.monitoring.process_counters import MonotonicCounters
-from ops.runtime.process_metrics import CommitStats, ProcessMonitor, ProcessResourceUsage
-from ops.runtime.verbs import StorageVerb
+from ops.runtime.process_metrics import CommitStats, ProcessMonitor
 from ops.store.clients import Clients
 from ops.store.empty_directories import EmptyDirectoryFinder
+from ops.store.metadata_room import read_storage_process_usage
 from placement.cluster_map import DriveState
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.metastore.sqlite.damage import REPLACED_SUFFIX
 from storage_node.interface import DriveReport
 
-STORAGE_TIMEOUT_SECONDS = 5.0
 FIRST_SCAN_WAIT_SECONDS = 3.0
 """For this long after the keeper starts, a status request waits for the first shard scan."""
 FIRST_SCAN_POLL_SECONDS = 0.02
@@ -68,7 +65,7 @@ class ServeDeployment:
         directory = self._settings.directory
         try:
             reports = await self.reports()
-            space = (await self._storage_process_usage()).metadata
+            space = (await read_storage_process_usage(self._clients)).metadata
             has_marks = await self._jobs.repair.scan.has_damage_marks()
             # A new drive may be lost before the keeper's next poll. With no record of its
             # filesystem, an empty directory in its place would look like a failed mount.
@@ -105,12 +102,6 @@ class ServeDeployment:
         )
         return DeploymentObservation(inputs, jobs, space)
 
-    async def _storage_process_usage(self) -> ProcessResourceUsage:
-        reply = await self._clients.rpc.call(
-            StorageVerb.PROCESS_STATS, b"", timeout_seconds=STORAGE_TIMEOUT_SECONDS
-        )
-        return msgspec.msgpack.decode(reply.header, type=ProcessResourceUsage)
-
     async def reports(self) -> tuple[DriveReport, ...]:
         return await self._clients.node.reports()
 
@@ -127,7 +118,7 @@ class ServeDeployment:
         counts.node = NODE
         counts.processes += (watch.counts(),)
         with contextlib.suppress(PeerUnavailable, MetastoreUnavailable):
-            storage = await self._storage_process_usage()
+            storage = await read_storage_process_usage(self._clients)
             counts.processes += (storage,)
             counts.drive_counts, shards = await self._node_counts(counts.drives, counts.requests)
             own = storage.commits.get("metadata", CommitStats(0, 0, 0.0))

@@ -167,16 +167,16 @@ def change_settings(
     history_max_bytes: Annotated[
         int | None,
         size_option(
-            "Size of an account's default history at which its writes are rejected. Initially 0,"
-            " which means a quarter of the drives' capacity."
+            "Stored bytes that only an account's default history keeps, at which its writes are"
+            " rejected. Initially 0, which means a quarter of the drives' capacity."
         ),
     ] = None,
     history_max_changes: Annotated[
         int | None,
         typer.Option(
-            min=1,
+            min=0,
             help="Number of changes in an account's default history at which its writes are"
-            " rejected. Initially 5000000.",
+            " rejected. Initially 0, which derives it from the room that the metadata has.",
         ),
     ] = None,
     default_compression: Annotated[
@@ -272,7 +272,9 @@ def _settings_lines(settings: SettingsView) -> Iterator[str]:
         size = settings.history_max_bytes
         most = "a quarter of the drives" if size is None else size_text(size)
         yield f"default history     {format_history_retention(settings.default_keep_seconds or 0)}"
-        yield f"history limit       {most} or {settings.history_max_changes} changes per account"
+        changes = f"{settings.history_max_changes} changes per account"
+        origin = " (automatic)" if settings.is_history_max_changes_automatic else ""
+        yield f"history limit       {most} or {changes}{origin}"
     if (size := settings.small_objects_on_ssd_bytes) is not None:
         where = f"on the SSDs up to {size_text(size)}" if size else "on all drives"
         yield f"small objects       {where}"

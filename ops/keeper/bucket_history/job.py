@@ -7,7 +7,7 @@ import heapq
 from collections.abc import Awaitable, Callable
 
 from gateway.metadata.store import Metadata
-from ops.keeper.bucket_history.account_limits import AccountLimits
+from ops.keeper.bucket_history.account_limits import AccountLimits, MeasureRoom
 from ops.keeper.bucket_history.expiry import Expiry
 from ops.keeper.bucket_history.expiry_rules import CLOCK_ERROR_US_MAX, latest_date_us
 from ops.keeper.bucket_history.sequencer import Sequencer
@@ -22,14 +22,18 @@ class BucketHistoryJob:
     """Numbers new changes and expires old ones in all bucket histories, and reports their sizes."""
 
     def __init__(
-        self, metadata: Metadata, clock: Clock, may_delete: Callable[[], Awaitable[bool]]
+        self,
+        metadata: Metadata,
+        clock: Clock,
+        may_delete: Callable[[], Awaitable[bool]],
+        measure_room: MeasureRoom,
     ) -> None:
         self._metadata = metadata
         self._clock = clock
         self._may_delete = may_delete
         self._sequencer = Sequencer(metadata, clock)
         self._expiry = Expiry(metadata, clock, may_delete)
-        self._limits = AccountLimits(metadata, clock)
+        self._limits = AccountLimits(metadata, clock, measure_room)
 
     async def work(self) -> bool:
         """Number some new changes and expire some old ones. Return whether more is due at once."""
@@ -68,6 +72,7 @@ class BucketHistoryJob:
             sequencer_stalled_seconds=round(self._sequencer.stalled_seconds),
             expiry_stalled_seconds=round(self._expiry.stalled_seconds),
             limit_percents=self._limits.percents,
+            limit_forecasts=self._limits.forecasts,
             future_seconds=self._future_dated_buckets(),
         )
 

@@ -5,9 +5,12 @@ import shutil
 import sys
 import time
 
+import httpx
 import pytest
 from botocore.exceptions import ClientError
 
+from ops.keeper.bucket_history.limit_rules import changes_that_fit
+from ops.store.metadata_room import MetadataRoom
 from tests.functional.bucket_history.test_history_recovery import await_repair, lose_drives, rebuild
 from tests.functional.bucket_history.test_rewind import QUICK, contents, now
 from tests.support.cluster_clients import admin, client_of
@@ -44,6 +47,16 @@ def remove(s3, bucket):
     for each in s3.list_objects_v2(Bucket=bucket).get("Contents", []):
         s3.delete_object(Bucket=bucket, Key=each["Key"])
     s3.delete_bucket(Bucket=bucket)
+
+
+def test_settings_show_the_limit_on_changes_that_is_in_force(store, tmp_path):
+    assert (
+        store.admin("settings", "set", "--history-max-changes", "99")["history_max_changes"] == 99
+    )
+    shown = store.admin("settings", "set", "--history-max-changes", "0")["history_max_changes"]
+    room = MetadataRoom("disk", shutil.disk_usage(tmp_path).free)
+    assert shown == pytest.approx(changes_that_fit(room, 0), rel=0.5)
+    assert "(automatic)" in store.run_admin("settings", "show").stdout
 
 
 def test_the_default_is_offered_and_applies_only_to_new_buckets(tmp_path):
@@ -126,6 +139,9 @@ def test_an_account_at_its_limit_is_stopped_until_its_deleted_bucket_is_discarde
     eventually(is_rejected, 30)
     s3.delete_bucket_policy(Bucket="waste")
     eventually(lambda: "of its limit" in store.run_admin("status").stdout, 30)
+    assert store.run_admin("status").exit_code == 1
+    for path in ("ready", "cluster"):
+        assert httpx.get(f"{store.admin_url}/health/{path}", trust_env=False).status_code == 200
     fill(store.client(), "of-another-account")
     remove(s3, "waste")
     assert "bucket discard" in store.refused("account", "delete", "wasteful")

@@ -8,6 +8,7 @@ from gateway.metadata.history_format.instants import PointInTime
 from gateway.metadata.store import Metadata
 from ops.keeper.bucket_history.job import BucketHistoryJob
 from ops.keeper.bucket_history.sequencer import PARTIAL_PAGE_WAIT_SECONDS
+from ops.store.metadata_room import MetadataRoom
 from placement.metastore.interface import KeyValue, Range
 from tests.support.doubles import versioned_bucket
 from tests.support.doubles.fake_clock import FakeClock
@@ -40,6 +41,7 @@ class HistoryRig(Rig):
     def __init__(self, seed: int = 0) -> None:
         super().__init__(seed)
         self.may_delete = True
+        self.room: MetadataRoom | None = None
         self.history = self.metadata.bucket_history
         self.job = self.new_job()
 
@@ -47,7 +49,12 @@ class HistoryRig(Rig):
         async def may_delete() -> bool:
             return self.may_delete
 
-        return BucketHistoryJob(self.metadata, _skewed_clock(self.clock, skew_seconds), may_delete)
+        return BucketHistoryJob(
+            self.metadata, _skewed_clock(self.clock, skew_seconds), may_delete, self.measure_room
+        )
+
+    async def measure_room(self) -> MetadataRoom | None:
+        return self.room
 
     def skewed_gateway(self, skew_seconds: float) -> Metadata:
         clock = _skewed_clock(self.clock, skew_seconds)

@@ -10,8 +10,10 @@ from ops.admin.status_details import bucket_history_text
 from ops.health.assess import assess_health
 from ops.health.inputs import EtcdMember, HealthInputs, LocalMetadata, ObservedEtcdState
 from ops.health.keeper_findings import KeeperFindings, keeper_findings_of
+from ops.health.stopping.evidence import gather_stop_evidence
+from ops.health.stopping.verdict import StopVerdict, judge_next_stop
 from ops.health.text import health_headline
-from ops.keeper.job_status import BucketHistoryStatus, JobStatuses, RetainedAmount
+from ops.keeper.job_status import BucketHistoryStatus, JobStatuses, LimitForecast, RetainedAmount
 from ops.monitoring.history_metrics import history_metric_families
 from tests.support.doubles.health_inputs import cluster, machine
 
@@ -87,3 +89,19 @@ def test_history_with_future_dates_is_reported():
 def test_the_headline_reports_that_an_account_cannot_write(percent, headline):
     keeper = findings(limit_percents={"123456789012": percent})
     assert headline in health_headline(assess_health(machine("uuuuuu", keeper=keeper)))
+
+
+def test_an_account_at_its_limit_is_critical_but_blocks_no_restart():
+    inputs = cluster("uu uu uu", keeper=findings(limit_percents={"123456789012": 100}))
+    health = assess_health(inputs)
+    assert (health.state, health.problems[0].severity) == ("degraded", "critical")
+    assert health.writes_work
+    assert judge_next_stop(gather_stop_evidence(inputs)) == StopVerdict()
+
+
+def test_a_forecast_names_the_time_and_the_option():
+    keeper = findings(limit_forecasts=[LimitForecast(3 * 86400, "123456789012", "bytes")])
+    health = assess_health(machine("uuuuuu", keeper=keeper))
+    assert (health.state, health.problems[0].severity) == ("ok", "warning")
+    assert "in about 3 days" in health.problems[0].message
+    assert "--history-max-bytes" in health.problems[0].message

@@ -285,7 +285,9 @@ async def test_history_expires_by_the_confirmed_time(rig):
     rig.advance(30 * DAY)
     clock = await Machine(rig.clock).start_process(rig.memory)
     for is_kept in (True, False):
-        await BucketHistoryJob(rig.metadata, clock, AsyncMock(return_value=True)).work()
+        await BucketHistoryJob(
+            rig.metadata, clock, AsyncMock(return_value=True), rig.measure_room
+        ).work()
         assert bool(await rig.stored(*keys.HISTORY_RECORD_PREFIXES)) == is_kept
         view = await BucketHistoryService(Mock(metadata=rig.metadata, clock=clock)).history(
             "bucket"
