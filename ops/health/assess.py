@@ -33,6 +33,7 @@ from ops.health.system_rules import (
 )
 from ops.health.text import problem_message
 from ops.health.tolerance import (
+    cap_by_restart_margin,
     compute_failure_tolerance,
     has_unverified_drives,
     placement_margins,
@@ -99,7 +100,9 @@ def assess_health(inputs: HealthInputs) -> Health:
     proven_tolerance = msgspec.structs.replace(tolerance, drives=proven)
     health = _build_health(
         problems,
-        proven_tolerance,
+        msgspec.structs.replace(
+            tolerance, drives=cap_by_restart_margin(inputs, cluster, drives, proven)
+        ),
         unverified_tolerance=tolerance.drives - proven,
         repairs_pending=pending,
         drives_in_use=sum(drive.state is DriveState.UP for drive in cluster.drives),

@@ -9,7 +9,11 @@ from ops.health.drives import Drive
 from ops.health.inputs import HealthInputs, LocalMetadata
 from ops.health.problems import Code, problem
 from ops.health.result import Problem, Severity
-from ops.health.tolerance import drive_loss_margin_for_restart, has_unverified_drives
+from ops.health.tolerance import (
+    cap_by_restart_margin,
+    drive_loss_margin_for_restart,
+    has_unverified_drives,
+)
 from placement.cluster_map import ClusterMap
 
 RESTART_SECONDS_MAX: Final = 600.0
@@ -46,6 +50,13 @@ def redundancy_problems(
     promised = cluster.tolerance
     if promised == 0:
         yield problem(Code.NO_PARITY)
+    if (capped := cap_by_restart_margin(inputs, cluster, drives, tolerance)) < min(
+        tolerance, promised
+    ):
+        if drive_loss_margin_for_restart(cluster, drives) >= 0:  # else see `restart_blocked`
+            code = Code.REDUNDANCY_REDUCED if capped else Code.NO_REDUNDANCY_LEFT
+            yield problem(code, count=capped, promised=promised, losses_to_block_start=capped + 1)
+        return
     if not 0 <= tolerance < promised:
         return
     offline = [drive for drive in drives if not drive.is_readable and not drive.is_declared_lost]

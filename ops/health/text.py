@@ -23,6 +23,8 @@ def problem_message(problem: Problem) -> str:
     for name, value in problem.values.items():
         is_duration = name.endswith("_seconds") and isinstance(value, int)
         values[name] = duration_text(int(value)) if is_duration else value
+    if losses := problem.values.get("losses_to_block_start"):
+        return translate("health.start_at_risk", count=losses)
     try:
         message = translate(f"problems.{problem.code}", **values)
     except KeyError:

@@ -65,13 +65,21 @@ def drive_loss_margin_for_restart(cluster: ClusterMap, drives: Sequence[Drive]) 
     return min(cluster.scheme.m, len(members) - 1) - sum(drive.is_lost for drive in members)
 
 
+def cap_by_restart_margin(
+    inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], of_data: int
+) -> int:
+    """Lower the data's tolerance of drives to what the next start of `serve` tolerates."""
+    if not isinstance(inputs.metadata, LocalMetadata):
+        return of_data
+    return min(of_data, max(drive_loss_margin_for_restart(cluster, drives), 0))
+
+
 def compute_failure_tolerance(
     inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], margins: FailureMargins
 ) -> Tolerance:
-    """Return how many more failures the store survives.
+    """Return how many more failures the data survives.
 
-    The result combines the shard placement, the keeper's last scan and the metadata store's
-    redundancy.
+    The result combines the shard placement, the keeper's last scan and etcd's redundancy.
     """
     keeper, metadata = inputs.keeper, inputs.metadata
     spare = margins.drives
@@ -80,7 +88,7 @@ def compute_failure_tolerance(
     if keeper.unreadable_blobs:
         spare = min(spare, -1)
     if isinstance(metadata, LocalMetadata):
-        return Tolerance(drives=min(spare, max(drive_loss_margin_for_restart(cluster, drives), 0)))
+        return Tolerance(drives=spare)
     in_use = _locations_of(inputs, cluster)
     # Shards that are missing or not on their preferred drives may leave an object on fewer domains
     # than the map says.

@@ -3,9 +3,12 @@
 import dataclasses
 from typing import Any
 
+import pytest
+
 from ops.admin.drives.plans import plan_change
 from ops.admin.drives.views import drive_view
 from ops.health.assess import assess_health
+from ops.health.keeper_findings import KeeperFindings
 from ops.health.result import Health
 from ops.health.text import health_headline
 from placement.class_changes import with_counted_schemes
@@ -14,7 +17,7 @@ from placement.map_changes import drain
 from placement.schemes import Scheme
 from storage_node.interface import DriveCondition, DriveReport
 from tests.support.doubles.class_maps import class_map, classify
-from tests.support.doubles.health_inputs import cluster
+from tests.support.doubles.health_inputs import cluster, machine
 
 ON_SSD = {"bucket_schemes": (Scheme(2, 2, drive_class=SSD),)}
 BY_SIZE = {"small_object_bytes": 1 << 17}
@@ -78,3 +81,17 @@ def test_a_drain_needs_room_in_the_drained_drives_class() -> None:
     assert len(plan.shortfalls) == 3
     assert 80 << 30 < plan.moved_bytes < 120 << 30
     assert not plan_change(before, after, views, {SSD: 40 << 30, HDD: 9000 << 30}).shortfalls
+
+
+@pytest.mark.parametrize("lost", [1, 2, 3])
+def test_rebuilt_data_is_not_called_at_risk_when_only_the_next_start_is(lost: int) -> None:
+    keeper = KeeperFindings(written_off_slots=frozenset(range(lost)), counted_tolerance=2)
+    inputs = machine("x" * lost + "u" * (10 - lost), keeper=keeper)
+    changed = dataclasses.replace(classify(inputs.map, "sssshhhhhh"), **ON_SSD)
+    health = assess_health(dataclasses.replace(inputs, map=changed))
+    text = " ".join(problem.message for problem in health.problems)
+    assert "unreadable" not in text
+    assert "data loss" not in text
+    assert "start again" in text
+    assert health.tolerance.drives == max(2 - lost, 0)
+    assert [one.tolerance.drives for one in health.drive_classes] == [2, 2]
