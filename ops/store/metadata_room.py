@@ -13,8 +13,6 @@ from placement.metastore.etcd.store import EtcdMetastore
 from placement.metastore.etcd.write_limit import headroom_bytes
 
 STORAGE_TIMEOUT_SECONDS: Final = 5.0
-_ETCD_TIMEOUT_SECONDS: Final = 0.5
-"""The wait for each member of etcd. It is short, because one member's answer is enough."""
 
 log = logging.getLogger("ostraka.metadata")
 
@@ -48,5 +46,5 @@ async def measure_metadata_room(clients: Clients) -> MetadataRoom | None:
         return MetadataRoom("postgresql")
     if not isinstance(etcd := clients.membership, EtcdMetastore):
         return None
-    free_bytes = headroom_bytes(await etcd.maintenance.statuses(_ETCD_TIMEOUT_SECONDS))
+    free_bytes = headroom_bytes(await etcd.maintenance.statuses())
     return None if free_bytes is None else MetadataRoom("etcd", free_bytes)

@@ -47,6 +47,7 @@ _REPORTED_ACCOUNTS_MAX: Final = 20
 MEASURE_INTERVAL_SECONDS = 5.0
 _PAUSE_TO_WORK_RATIO: Final = 20
 """The minimum pause between two measurements, as a multiple of one measurement's duration."""
+_ROOM_PAUSE_RATIO: Final = 10
 _BUCKETS_PER_READ: Final = 100
 
 log = logging.getLogger("ostraka.keeper.history")
@@ -122,6 +123,7 @@ class AccountLimits:
         self._clock = clock
         self._due_at = float("-inf")
         self._measure_room = measure_room
+        self._room_due_at = -math.inf
         self._raise_at = math.inf
         self._sampled_step: int | None = None
         self._growths: dict[str, tuple[Growth, Growth]] = {}
@@ -168,7 +170,10 @@ class AccountLimits:
 
     async def _derive_limit(self, old: int, largest: int) -> int:
         """Return the default limit on changes. It falls at once, but rises only after a wait."""
-        room, now = await self._measure_room(), self._clock.monotonic()
+        if (now := self._clock.monotonic()) < self._room_due_at:
+            return old
+        room = await self._measure_room()  # slow while a member of etcd does not respond
+        self._room_due_at = now + _ROOM_PAUSE_RATIO * (self._clock.monotonic() - now)
         new = old if room is None else limit_rules.adjust_limit(old, room, largest)
         if 0 < old < new and now < self._raise_at:
             self._raise_at = min(self._raise_at, now + limit_rules.RAISE_AFTER_SECONDS)

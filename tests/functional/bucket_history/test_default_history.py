@@ -196,6 +196,8 @@ def test_a_cluster_applies_the_option_once_every_process_supports_it(tmp_path):
         restart(keeper, *usual)
         eventually(lambda: run("settings", "show")["default_keep_seconds"] == DAY, 30)
         before = fill(s3, "photos")
+        # The keeper derives the limit from etcd's quota.
+        eventually(lambda: run("settings", "show")["history_max_changes"] != 5_000_000, 30)
         remove(s3, "photos")
         run("bucket", "undelete", "photos")
         assert contents(s3, "photos") == before

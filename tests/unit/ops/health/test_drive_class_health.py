@@ -19,7 +19,7 @@ from storage_node.interface import DriveCondition, DriveReport
 from tests.support.doubles.class_maps import class_map, classify
 from tests.support.doubles.health_inputs import cluster, machine
 
-ON_SSD = {"bucket_schemes": (Scheme(2, 2, drive_class=SSD),)}
+ON_SSD: dict[str, Any] = {"bucket_schemes": (Scheme(2, 2, drive_class=SSD),)}
 BY_SIZE = {"small_object_bytes": 1 << 17}
 
 

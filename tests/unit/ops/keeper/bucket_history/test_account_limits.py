@@ -26,7 +26,7 @@ WEEK = 7 * DAY
 class Account(DefaultStore):
     """An account with a week of history, whose size the test dictates."""
 
-    async def open(self, **settings) -> "Account":
+    async def prepare(self, **settings) -> "Account":
         await self.create()
         await self.configure(default_keep_seconds=WEEK, **settings)
         self.entry = await self.metadata.create_bucket("weekly", OWNER, "us-east-1")
@@ -77,7 +77,7 @@ def test_floods_stop_before_the_metadata_is_full(store, free, accounts, change_b
 
 @in_event_loop
 async def test_the_limit_ignores_noise_brief_room_and_failed_measurements():
-    account = await Account().open()
+    account = await Account().prepare()
     assert await account.measure(5_000_000) == (5_000_000, True)
     for free, seconds, millions in [
         *[(81, 10, 50), (76, 10, 50), (86, 10, 50), (86, 700, 50), (27, 10, 20)],
@@ -92,7 +92,7 @@ async def test_the_limit_ignores_noise_brief_room_and_failed_measurements():
 
 @in_event_loop
 async def test_an_upgrade_keeps_the_former_limit_while_an_account_needs_it():
-    account = await Account().open()
+    account = await Account().prepare()
     account.room = MetadataRoom("etcd", 450_000_000)
     assert await account.measure(4_000_000) == (5_000_000, False)
     assert await account.measure(500_000) == (800_000, False)
@@ -101,7 +101,7 @@ async def test_an_upgrade_keeps_the_former_limit_while_an_account_needs_it():
 
 @in_event_loop
 async def test_an_explicit_limit_applies_whatever_the_room():
-    account = await Account().open(history_max_changes=10**8)
+    account = await Account().prepare(history_max_changes=10**8)
     account.room = MetadataRoom("etcd", GB)
     await account.measure()
     assert await account.measure(10**8 - 1) == (10**8, False)
@@ -110,7 +110,7 @@ async def test_an_explicit_limit_applies_whatever_the_room():
 @pytest.mark.parametrize(("limit", "changes", "size"), [("changes", 25, 1), ("bytes", 1, 25)])
 @in_event_loop
 async def test_the_forecast_survives_restarts_and_ends_with_the_history(limit, changes, size):
-    account = await Account().open(history_max_changes=1000, history_max_bytes=1000)
+    account = await Account().prepare(history_max_changes=1000, history_max_bytes=1000)
     for step in range(1, 17):
         account.restart_keeper()
         await account.measure(step * changes, step * size, STEP_SECONDS)
@@ -127,7 +127,7 @@ async def test_the_forecast_survives_restarts_and_ends_with_the_history(limit, c
 
 @in_event_loop
 async def test_an_import_is_not_mistaken_for_a_week_of_growth():
-    account = await Account().open(history_max_changes=1000)
+    account = await Account().prepare(history_max_changes=1000)
     for changes in (0, *range(600, 700, 10)):
         await account.measure(changes, seconds=STEP_SECONDS)
     assert account.limits.forecasts
