@@ -53,8 +53,8 @@ class Change(Record, frozen=True, kw_only=True):
 
     The fields from `size_bytes` to `is_delete_marker` describe the object or marker that was
     written, or for DELETE_VERSION the one that was deleted. A DELETE without a marker has none.
-    `version_id` is the id that clients see. `retained_bytes` is the size of the object that the
-    change left in the history, or None if it left none. Data that an append keeps does not count.
+    `version_id` is the id that clients see. `retained_bytes` is None unless the change left an object
+    in the history. It is an estimate until the keeper replaces it with the charge (decision 0103).
     A purge empties `key`.
 
     `requester` is empty if an earlier release recorded the change. A change to the bucket's

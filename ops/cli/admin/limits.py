@@ -107,7 +107,7 @@ def bucket_compression(
         ),
     ] = None,
 ) -> None:
-    """Show or set whether a bucket's new objects are compressed. Stored objects do not change."""
+    """Show or set whether a bucket's new objects are compressed. For stored ones, see `reencode`."""
     path = f"{named_resource_path(_BUCKETS_PATH, name)}/compression"
     if mode is None:
         result = options.get(BucketCompression, path)

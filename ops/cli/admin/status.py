@@ -65,9 +65,8 @@ def status(
                     typer.echo(_CLEAR_SCREEN, nl=False)
                 print_status(response, SystemClock().now_ns() / 1e9)
             if not watch:
-                is_limited = response.known_health().has(Code.HISTORY_AT_LIMIT)
                 # No drives are listed while the metadata store is down.
-                raise typer.Exit(0 if response.drives and not is_limited else 1)
+                raise typer.Exit(0 if response.drives else 1)
             time.sleep(WATCH_INTERVAL_SECONDS)
     except KeyboardInterrupt:
         return

@@ -139,7 +139,7 @@ def test_an_account_at_its_limit_is_stopped_until_its_deleted_bucket_is_discarde
     eventually(is_rejected, 30)
     s3.delete_bucket_policy(Bucket="waste")
     eventually(lambda: "of its limit" in store.run_admin("status").stdout, 30)
-    assert store.run_admin("status").exit_code == 1
+    assert store.admin("status")["state"] == "degraded"
     for path in ("ready", "cluster"):
         assert httpx.get(f"{store.admin_url}/health/{path}", trust_env=False).status_code == 200
     fill(store.client(), "of-another-account")

@@ -28,7 +28,7 @@ async def send_request(gateway: Gateway, http: HttpRequest) -> S3Response:
     StageRunner().start(serve(), tasks.append)
     await asyncio.sleep(0)
     await asyncio.gather(*tasks)
-    return response.result()
+    return await response
 
 
 class UnreadableBody:

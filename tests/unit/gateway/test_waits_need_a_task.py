@@ -24,7 +24,8 @@ def record_calls(monkeypatch, peer, calls):
     def wrap(name, method):
         async def call(*arguments, **options):
             calls.add((name, asyncio.current_task() is not None))
-            return await method(*arguments, **options)
+            # Wait for a future, as a real client does. The doubles' `sleep(0)` would start a task.
+            return await asyncio.create_task(method(*arguments, **options))
 
         return call
 

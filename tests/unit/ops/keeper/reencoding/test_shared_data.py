@@ -48,7 +48,9 @@ class Bucket:
         )
         self.reencoder = scheme_change_of(service)
         self.job = BucketReencoding(service.context, self.reencoder)
-        self.history = BucketHistoryJob(self.metadata, self.clock, lambda: asyncio.sleep(0, True))
+        self.history = BucketHistoryJob(
+            self.metadata, self.clock, lambda: asyncio.sleep(0, True), lambda: asyncio.sleep(0)
+        )
         self.garbage = GarbageCollector(self.memory, service.store, {"n": service.node}, self.clock)
 
     async def set(self, **fields):
