@@ -42,12 +42,7 @@ from gateway.blobs.write.large_blobs import WriterThreads
 from gateway.blobs.write.put_and_commit import ShardsAndCommitSender
 from gateway.blobs.write.small_blobs import ShardBatcher, store_small_blob_shards
 from gateway.blobs.write.staged_files import ShardFileWriter
-from gateway.blobs.write.staging import (
-    MEMORY_SIZE_BYTES_MAX,
-    StagedBlob,
-    StagedBytes,
-    StagedFiles,
-)
+from gateway.blobs.write.staging import MEMORY_SIZE_BYTES_MAX, StagedBlob, StagedBytes, StagedFiles
 from gateway.domain.storage.write_plan import WritePlan, check_quorum, is_on_retired_class
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef

@@ -34,9 +34,7 @@ from placement.metastore.interface import (
 )
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
-from storage_node.interface import (
-    NodeInterface,
-)
+from storage_node.interface import NodeInterface
 
 _log = logging.getLogger("ostraka.topology")
 

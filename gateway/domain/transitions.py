@@ -30,10 +30,6 @@ _INFREQUENT_ACCESS_CLASSES: Final = frozenset({"STANDARD_IA", "ONEZONE_IA"})
 _RANK_BY_STORAGE_CLASS: Final = {name: rank for rank, name in enumerate(TRANSITION_ORDER)}
 
 
-def has_transitions(rules: LifecycleRules) -> bool:
-    return any(rule.transitions or rule.noncurrent_transitions for rule in rules)
-
-
 def current_transition_target(
     rules: LifecycleRules,
     key: str,

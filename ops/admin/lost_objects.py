@@ -15,12 +15,7 @@ from gateway.blobs.errors import BlobDamaged
 from gateway.domain.versions import format_version_id
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import BUCKET_ID_SIZE_BYTES
-from gateway.metadata.content import (
-    Content,
-    content_of,
-    direct_blobs,
-    require_complete,
-)
+from gateway.metadata.content import Content, content_of, direct_blobs, require_complete
 from gateway.metadata.history_format.history_records import NO_OBJECT, PURGED
 from gateway.metadata.records import (
     BlobRef,

@@ -16,10 +16,7 @@ from gateway.domain.versions import (
     version_bytes,
 )
 from gateway.metadata import keys
-from gateway.metadata.content import (
-    content_of,
-    direct_blobs,
-)
+from gateway.metadata.content import content_of, direct_blobs
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
 from gateway.metadata.records import BlobRef, RecordError

@@ -9,10 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from gateway.metadata import keys
-from gateway.metadata.content import (
-    SingleBlob,
-    content_of,
-)
+from gateway.metadata.content import SingleBlob, content_of
 from gateway.metadata.records import ObjectRecord, RecordError, decode
 from gateway.metadata.snapshots import (
     PART_KIND_CHANGES,

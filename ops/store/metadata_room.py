@@ -9,8 +9,6 @@ from ops.runtime.process_metrics import ProcessResourceUsage
 from ops.runtime.verbs import StorageVerb
 from ops.store.clients import Clients
 from placement.errors import MetastoreUnavailable, PeerUnavailable
-from placement.metastore.etcd.store import EtcdMetastore
-from placement.metastore.etcd.write_limit import headroom_bytes
 
 STORAGE_TIMEOUT_SECONDS: Final = 5.0
 
@@ -44,6 +42,10 @@ async def measure_metadata_room(clients: Clients) -> MetadataRoom | None:
         return MetadataRoom("disk", space.quota_bytes - space.in_use_bytes)
     if not clients.uses_single_metastore:
         return MetadataRoom("postgresql")
+    # The etcd package loads protobuf, which `serve` must not import.
+    from placement.metastore.etcd.store import EtcdMetastore
+    from placement.metastore.etcd.write_limit import headroom_bytes
+
     if not isinstance(etcd := clients.membership, EtcdMetastore):
         return None
     free_bytes = headroom_bytes(await etcd.maintenance.statuses())

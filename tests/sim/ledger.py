@@ -8,10 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from gateway.metadata import keys
-from gateway.metadata.content import (
-    content_of,
-    direct_blobs,
-)
+from gateway.metadata.content import content_of, direct_blobs
 from gateway.metadata.history_format.history_records import NO_OBJECT
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRecord, UploadRecord, decode
 from placement.cluster_map import ClusterMap, DriveState

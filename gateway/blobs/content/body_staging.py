@@ -10,9 +10,7 @@ from gateway.blobs.write.hashing import Hashing, NoHashing, hash_in_memory_body
 from gateway.blobs.write.staging import MEMORY_SIZE_BYTES_MAX, StagedBlob
 from gateway.domain.storage.ciphertext import plain_size, stored_size
 from gateway.domain.storage.frames import FrameLayout
-from gateway.metadata.content import (
-    SingleBlob,
-)
+from gateway.metadata.content import SingleBlob
 from gateway.metadata.records import BlobCompression, BlobRef
 from gateway.s3.message import DecodedBody
 from placement.ids import GroupId

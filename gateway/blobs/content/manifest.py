@@ -6,11 +6,7 @@ import msgspec
 
 from gateway.blobs.store import ObjectStore
 from gateway.domain.storage_classes import BlobLayout
-from gateway.metadata.content import (
-    content_of,
-    has_uploaded_parts,
-    require_complete,
-)
+from gateway.metadata.content import content_of, has_uploaded_parts, require_complete
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef, RecordError
 from placement.drive_classes import drive_class_of
 from placement.schemes import Scheme

@@ -4,16 +4,9 @@ import contextlib
 from collections.abc import Sequence
 
 from gateway.metadata import keys
-from placement.errors import (
-    OutcomeUnknown,
-)
+from placement.errors import OutcomeUnknown
 from placement.ids import Partition, Slot
-from placement.metastore.interface import (
-    Metastore,
-    Put,
-    Txn,
-    key_absent_condition,
-)
+from placement.metastore.interface import Metastore, Put, Txn, key_absent_condition
 
 CACHED_DAMAGE_MARKS_MAX = 1 << 16
 DAMAGE_MARK_RETRIES = 2

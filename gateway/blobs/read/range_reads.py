@@ -8,11 +8,7 @@ from gateway.blobs.content.compressed import decompress_frame_without_blocking
 from gateway.blobs.errors import BlobDamaged
 from gateway.blobs.read.read_budget import ReadBudget
 from gateway.blobs.read.reader import STEP_SIZE_BYTES, BlobReader, ReadContext
-from gateway.domain.storage.ciphertext import (
-    BLOCK_STORED_SIZE_BYTES,
-    ciphertext_range,
-    plain_size,
-)
+from gateway.domain.storage.ciphertext import BLOCK_STORED_SIZE_BYTES, ciphertext_range, plain_size
 from gateway.domain.storage.frames import FrameLayout, decode_frame_offsets
 from gateway.domain.storage.ranges import ReadStep, next_read_step
 from gateway.metadata.records import BlobRef

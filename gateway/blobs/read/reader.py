@@ -17,11 +17,7 @@ from gateway.blobs.read.read_latency import ReadLatency
 from gateway.blobs.topology import Topology
 from gateway.blobs.write.staging import geometry_of
 from gateway.domain.storage.drive_load import DriveLoads
-from gateway.domain.storage.ranges import (
-    CHECKSUM_SIZE_BYTES,
-    ReadStep,
-    StripeGeometry,
-)
+from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, ReadStep, StripeGeometry
 from gateway.domain.storage.read_plan import ReadPlan, ShardSource, choose_copy_to_read
 from gateway.metadata.records import BlobRef
 from placement.buffer import Buffer

@@ -9,10 +9,7 @@ import msgspec
 
 from gateway.domain import requesters
 from gateway.metadata import keys
-from gateway.metadata.content import (
-    NoData,
-    content_of,
-)
+from gateway.metadata.content import NoData, content_of
 from gateway.metadata.entries import ObjectEntry, etag_text
 from gateway.metadata.history_format import history_keys
 from gateway.metadata.history_format.history_records import (

@@ -9,11 +9,7 @@ from gateway.domain.conditions import WriteConditions
 from gateway.domain.notifications import EventCause
 from gateway.domain.quotas import UsageAmount
 from gateway.metadata import keys
-from gateway.metadata.content import (
-    NoData,
-    content_of,
-    with_content,
-)
+from gateway.metadata.content import NoData, content_of, with_content
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
     BlobGroupReclaimed,

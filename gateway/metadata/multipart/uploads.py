@@ -39,10 +39,7 @@ from gateway.domain.multipart_listing import (
     UploadPosition,
 )
 from gateway.metadata import keys
-from gateway.metadata.content import (
-    content_of,
-    direct_blobs,
-)
+from gateway.metadata.content import content_of, direct_blobs
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.records import (
     BlobRef,

@@ -9,9 +9,7 @@ from contextlib import aclosing
 from typing import Final, NamedTuple
 
 from gateway.metadata import keys
-from gateway.metadata.content import (
-    has_uploaded_parts,
-)
+from gateway.metadata.content import has_uploaded_parts
 from gateway.metadata.entries import etag_text
 from gateway.metadata.objects.event_queue import DELETE_EVENT, MARKER_CREATED_EVENT
 from gateway.metadata.records import ObjectRecord

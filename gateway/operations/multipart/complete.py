@@ -30,10 +30,7 @@ from gateway.domain.multipart import (
 from gateway.domain.notifications import EventCause
 from gateway.domain.object_lock import UNLOCKED, ObjectLock
 from gateway.domain.storage_classes import scheme_from_record
-from gateway.metadata.content import (
-    Multipart,
-    with_content,
-)
+from gateway.metadata.content import Multipart, with_content
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
     CommitPreconditionFailed,

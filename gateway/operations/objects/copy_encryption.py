@@ -18,9 +18,7 @@ from gateway.domain.notifications import EventCause
 from gateway.domain.storage_classes import StorageChoice
 from gateway.kms.customer import unwrap_customer_data_key
 from gateway.kms.interface import KeyUnusable
-from gateway.metadata.content import (
-    with_content,
-)
+from gateway.metadata.content import with_content
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.objects.read_leases import ending_read
 from gateway.metadata.records import BlobRef, EncryptionEnvelope, ObjectRecord

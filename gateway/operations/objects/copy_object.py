@@ -24,10 +24,7 @@ from gateway.domain.object_lock import ObjectLock
 from gateway.domain.storage_classes import StorageChoice
 from gateway.domain.tags import Tags
 from gateway.domain.versions import format_version_id
-from gateway.metadata.content import (
-    Appended,
-    content_of,
-)
+from gateway.metadata.content import Appended, content_of
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import CommitPreconditionFailed, PreconditionFailed
 from gateway.metadata.objects.preconditions import check_write_conditions

@@ -7,10 +7,7 @@ from gateway.blobs.content.manifest import client_visible_parts
 from gateway.blobs.errors import BlobDamaged, BlobUnavailable
 from gateway.context import Context
 from gateway.domain.conditions import ConditionOutcome, ReadConditions, evaluate_read
-from gateway.metadata.content import (
-    SingleBlob,
-    content_of,
-)
+from gateway.metadata.content import SingleBlob, content_of
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import PreconditionFailed
 from gateway.metadata.records import Checksum, ObjectRecord, PartRef

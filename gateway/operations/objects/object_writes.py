@@ -15,27 +15,18 @@ from gateway.domain.quotas import ZERO_USAGE, UsageAmount
 from gateway.domain.storage_classes import StorageChoice
 from gateway.domain.tags import Tags
 from gateway.domain.versions import ENABLED
-from gateway.metadata.content import (
-    with_content,
-)
+from gateway.metadata.content import with_content
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.operations.acl_grants import (
-    ObjectOwnership,
-    RequestedAcl,
-)
+from gateway.operations.acl_grants import ObjectOwnership, RequestedAcl
 from gateway.operations.objects.encryption import (
     ObjectEncryptionKey,
     RequestedEncryption,
     encryption_headers,
 )
 from gateway.operations.objects.expiration import expiration_headers
-from gateway.operations.objects.headers import (
-    ObjectHeaders,
-    checksum_headers,
-    quoted_etag,
-)
+from gateway.operations.objects.headers import ObjectHeaders, checksum_headers, quoted_etag
 from gateway.operations.objects.versions import VERSION_ID, written_version_id
 from gateway.operations.objects.write_rules import WriteRules, write_rules_for
 from gateway.s3.checksums import ChecksumType, Digests

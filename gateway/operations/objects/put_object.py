@@ -12,40 +12,20 @@ from gateway.domain.encryption import EncryptionError
 from gateway.domain.object_lock import UNLOCKED
 from gateway.kms.interface import KeyServiceError
 from gateway.metadata.entries import BucketEntry, ObjectEntry
-from gateway.metadata.errors import (
-    MetadataError,
-    NewKeyPredictionFailed,
-    PreconditionFailed,
-)
+from gateway.metadata.errors import MetadataError, NewKeyPredictionFailed, PreconditionFailed
 from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.record_authorization import check_object_access
-from gateway.operation import (
-    Operation,
-    ResourceKind,
-    RouteMatch,
-    build_event_cause,
-    get_principal,
-)
-from gateway.operations.acl_grants import (
-    default_ownership,
-    new_object_ownership,
-    parse_acl_headers,
-)
+from gateway.operation import Operation, ResourceKind, RouteMatch, build_event_cause, get_principal
+from gateway.operations.acl_grants import default_ownership, new_object_ownership, parse_acl_headers
 from gateway.operations.objects.append import rules
 from gateway.operations.objects.append.operation import Append
-from gateway.operations.objects.encryption import (
-    new_encryption_key,
-    parse_encryption_headers,
-)
+from gateway.operations.objects.encryption import new_encryption_key, parse_encryption_headers
 from gateway.operations.objects.headers import (
     ObjectHeaders,
     parse_object_headers,
     parse_write_conditions,
 )
-from gateway.operations.objects.lock_headers import (
-    parse_lock_headers,
-    require_checksum_if_locked,
-)
+from gateway.operations.objects.lock_headers import parse_lock_headers, require_checksum_if_locked
 from gateway.operations.objects.object_writes import (
     CREATED_EVENT,
     ObjectWrite,

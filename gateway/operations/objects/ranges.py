@@ -13,10 +13,7 @@ from gateway.blobs.write.hashing import INLINE_SIZE_BYTES_MAX
 from gateway.context import Context
 from gateway.domain.storage.frames import FrameLayout
 from gateway.domain.storage.ranges import overlapping_parts
-from gateway.metadata.content import (
-    SingleBlob,
-    content_of,
-)
+from gateway.metadata.content import SingleBlob, content_of
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import ObjectRecord, PartRef
 from gateway.s3.message import ResponseStream, Throttle

@@ -27,18 +27,18 @@ def reencode_bucket(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Count the objects without changing them.")
     ] = False,
-    status: Annotated[
-        bool, typer.Option("--status", help="Show the running or last re-encoding, and start none.")
+    show: Annotated[
+        bool, typer.Option("--show", help="Show the running or last re-encoding, and start none.")
     ] = False,
     cancel: Annotated[bool, typer.Option("--cancel", help="Stop the running re-encoding.")] = False,
 ) -> None:
     """Apply a bucket's scheme, drive class and compression to its existing objects."""
     if prefix == "":  # an unset shell variable must not select the whole bucket
         raise ConfigError("--prefix is empty; give a value, or leave the option out")
-    if status + cancel + bool(prefix or dry_run) > 1:
-        raise ConfigError("--status and --cancel take no other option")
+    if show + cancel + bool(prefix or dry_run) > 1:
+        raise ConfigError("--show and --cancel take no other option")
     path = f"{named_resource_path('/api/v1/buckets', bucket)}/reencoding"
-    if status or cancel:
+    if show or cancel:
         _print_run(options, options.request(ReencodingView, "DELETE" if cancel else "GET", path))
         return
     run = options.request(
@@ -59,7 +59,7 @@ def _follow(options: AdminOptions, path: str, run: ReencodingView) -> Reencoding
                 run = options.get(ReencodingView, path)
     except KeyboardInterrupt:
         typer.echo(
-            "\nthe re-encoding continues; add --status to see it, or --cancel to stop it", err=True
+            "\nthe re-encoding continues; add --show to see it, or --cancel to stop it", err=True
         )
         raise typer.Exit(_INTERRUPTED_EXIT_CODE) from None
     if run.started_ms != started_ms:

@@ -118,6 +118,9 @@ EXAMPLES: Final = {
         ostraka admin bucket scheme archive 10+4
         ostraka admin bucket scheme thumbnails 1+2 --drive-class ssd
         ostraka admin bucket scheme archive default""",
+    "admin bucket reencode": """
+        ostraka admin bucket reencode archive --dry-run
+        ostraka admin bucket reencode archive --prefix 2025/""",
     "admin bucket changes": """
         # Show the changes to one folder as they happen
         ostraka admin bucket changes photos --prefix 2026/ --follow""",

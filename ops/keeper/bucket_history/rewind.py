@@ -12,10 +12,7 @@ import msgspec
 from gateway.blobs.content.manifest import layout_of
 from gateway.domain.storage_classes import has_too_few_data_shards
 from gateway.metadata import keys
-from gateway.metadata.content import (
-    content_of,
-    inline_blobs,
-)
+from gateway.metadata.content import content_of, inline_blobs
 from gateway.metadata.errors import (
     BucketHistoryExpired,
     BucketHistoryOff,

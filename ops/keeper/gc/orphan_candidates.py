@@ -7,10 +7,7 @@ Nearly every blob is ruled out by one envelope and one record. The rest are *can
 from collections.abc import Collection, Sequence
 
 from gateway.metadata import keys
-from gateway.metadata.content import (
-    content_of,
-    direct_blobs,
-)
+from gateway.metadata.content import content_of, direct_blobs
 from gateway.metadata.families import OBJECT_DATA, family_of
 from gateway.metadata.multipart import uploads
 from gateway.metadata.records import ObjectRecord, RecordError, decode

@@ -20,13 +20,7 @@ from gateway.metadata.records import ObjectRecord, RecordError
 from gateway.metadata.unreadable import require_readable
 from ops.keeper.batches import run_concurrently
 from ops.keeper.reencoding.parts import PartConverter
-from ops.keeper.reencoding.runs import (
-    DONE,
-    INCOMPLETE,
-    ReencodingRun,
-    bucket_id_of,
-    save_run,
-)
+from ops.keeper.reencoding.runs import DONE, INCOMPLETE, ReencodingRun, bucket_id_of, save_run
 from ops.keeper.reencoding.scheme_change import ObjectReencoder
 from ops.keeper.tolerant_reads import iter_readable
 from placement.metastore.interface import (

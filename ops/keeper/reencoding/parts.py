@@ -11,10 +11,7 @@ from gateway.blobs.write.hashing import NoHashing
 from gateway.blobs.write.staging import StagedBlob
 from gateway.context import Context
 from gateway.domain.encryption import EncryptionKind
-from gateway.metadata.content import (
-    Multipart,
-    with_content,
-)
+from gateway.metadata.content import Multipart, with_content
 from gateway.metadata.objects.read_leases import ending_read
 from gateway.metadata.records import BucketRecord, ObjectRecord, PartRef
 from gateway.operations.objects.encryption import data_key_for_copy_source, decode_envelope

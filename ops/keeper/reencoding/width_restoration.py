@@ -10,10 +10,7 @@ import msgspec
 
 from gateway.blobs.errors import NotEnoughDrives, ObjectsError
 from gateway.metadata import keys
-from gateway.metadata.content import (
-    content_of,
-    count_linked_parts,
-)
+from gateway.metadata.content import content_of, count_linked_parts
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import ObjectRecord, RecordError, decode
 from ops.keeper.job_status import ReencodingStatus

@@ -16,13 +16,7 @@ from gateway.blobs.errors import ObjectsError
 from gateway.blobs.store import ObjectStore
 from gateway.metadata import keys
 from gateway.metadata.families import FAMILIES, family_of
-from gateway.metadata.records import (
-    ObjectRecord,
-    Record,
-    RecordError,
-    decode,
-    encode,
-)
+from gateway.metadata.records import ObjectRecord, Record, RecordError, decode, encode
 from gateway.metadata.snapshots import SnapshotPart, decode_changes
 from gateway.metadata.unreadable import with_version_order
 from ops.keeper.job_status import DamagedRecordsStatus

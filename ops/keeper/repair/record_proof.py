@@ -9,9 +9,7 @@ from typing import Final
 
 import msgspec
 
-from gateway.metadata.content import (
-    LAYOUT_FIELDS,
-)
+from gateway.metadata.content import LAYOUT_FIELDS
 from gateway.metadata.records import (
     AccountRecord,
     ObjectRecord,

@@ -21,13 +21,7 @@ from gateway.metadata.content import (
     require_complete,
 )
 from gateway.metadata.families import OBJECT_DATA, family_of, held_content
-from gateway.metadata.records import (
-    BlobRef,
-    ObjectRecord,
-    ObjectRecordDamaged,
-    Record,
-    RecordError,
-)
+from gateway.metadata.records import BlobRef, ObjectRecord, ObjectRecordDamaged, Record, RecordError
 from ops.keeper.batches import chunks
 from ops.keeper.repair.loss_tolerance import loss_tolerance
 from ops.keeper.tolerant_reads import try_decode

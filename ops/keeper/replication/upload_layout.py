@@ -8,9 +8,7 @@ import msgspec
 
 from gateway.blobs.content.manifest import parts_of
 from gateway.context import Context
-from gateway.metadata.content import (
-    has_uploaded_parts,
-)
+from gateway.metadata.content import has_uploaded_parts
 from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.operations.objects.copy_digests import hash_stream
 from gateway.operations.objects.encryption import data_key_for_copy_source

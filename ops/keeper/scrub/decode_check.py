@@ -6,10 +6,7 @@ from enum import Enum
 
 from gateway.blobs.write.staging import geometry_of
 from gateway.metadata import keys
-from gateway.metadata.content import (
-    SingleBlob,
-    content_of,
-)
+from gateway.metadata.content import SingleBlob, content_of
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRecord, RecordError, decode
 from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.repair.shard_rebuild import RebuildSource, verified_fragments

@@ -61,7 +61,7 @@ def test_objects_are_unchanged_for_clients_and_the_store_can_shrink(tmp_path):
         planned = store.admin("bucket", "reencode", "logs", "--dry-run")
         done = store.admin("bucket", "reencode", "logs")
         assert (done["state"], done["objects"], planned["objects"]) == ("done", 18, 18)
-        assert store.admin("bucket", "reencode", "logs", "--status") == done
+        assert store.admin("bucket", "reencode", "logs", "--show") == done
 
         def read_saved_bytes():
             return (store.admin("bucket", "show", "logs")["held"] or {}).get("saved_bytes", 0)

@@ -5,9 +5,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from gateway.blobs.errors import (
-    WriteQuorumMissed,
-)
+from gateway.blobs.errors import WriteQuorumMissed
 from gateway.blobs.store import ObjectStore
 from gateway.blobs.topology import Topology
 from gateway.metadata import keys

@@ -14,10 +14,7 @@ import msgspec
 
 from gateway.blobs.write.staging import geometry_of
 from gateway.metadata import keys
-from gateway.metadata.content import (
-    SingleBlob,
-    content_of,
-)
+from gateway.metadata.content import SingleBlob, content_of
 from gateway.metadata.records import BlobRef, ObjectRecord
 from gateway.metadata.transactions.blob_groups import find_used_groups
 from ops.keeper.batches import chunks

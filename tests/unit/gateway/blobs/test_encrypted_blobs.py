@@ -7,10 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.blobs.content.encrypted import (
-    BlobCipher,
-    EncryptingBody,
-)
+from gateway.blobs.content.encrypted import BlobCipher, EncryptingBody
 from gateway.blobs.errors import BlobDamaged
 from gateway.blobs.read.range_reads import BlobRange
 from gateway.domain.storage.ciphertext import (

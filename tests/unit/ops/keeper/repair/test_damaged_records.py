@@ -6,9 +6,7 @@ import msgspec
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.content import (
-    content_of,
-)
+from gateway.metadata.content import content_of
 from gateway.metadata.multipart.uploads import read_parts
 from gateway.metadata.objects import appends
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef, RecordError, decode, encode
