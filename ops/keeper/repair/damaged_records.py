@@ -72,17 +72,19 @@ class DamagedRecordRepair(msgspec.Struct):
     count: int = 0
     left: tuple[str, ...] = ()
     repaired: int = 0
+    scanned: set[bytes] = msgspec.field(default_factory=set)
+    """The keys of all those that hold blobs, which the redundancy count also finds."""
     _found: list[KeyValue] = msgspec.field(default_factory=list)
-    _found_count: int = 0
+    _found_keys: set[bytes] = msgspec.field(default_factory=set)
 
     def begin(self) -> None:
         """Reset the collected records at the start of a shard scan."""
-        self._found, self._found_count = [], 0
+        self._found, self._found_keys = [], set()
 
     def add_damaged_record(self, kv: KeyValue) -> None:
-        if any(kv.key == known.key for known in self._found):
+        if kv.key in self._found_keys:
             return  # found twice: by its key and through its reference
-        self._found_count += 1
+        self._found_keys.add(kv.key)
         if len(self._found) < REPAIRS_PER_SCAN_MAX:
             self._found.append(kv)
 
@@ -104,6 +106,7 @@ class DamagedRecordRepair(msgspec.Struct):
             if snapshots is None and not kv.key.startswith(keys.SNAPSHOT_PARTS):
                 snapshots = await self._read_from_snapshots(found)
             if await self._repair_record(kv, (snapshots or {}).get(kv.key)):
+                self._found_keys.discard(kv.key)
                 log.warning(
                     "the metadata record of %s was damaged and has been repaired",
                     format_record_key(kv.key),
@@ -116,7 +119,10 @@ class DamagedRecordRepair(msgspec.Struct):
                 left.append(format_record_key(kv.key))
         repaired = len(found) - len(left)
         self.repaired += repaired
-        self.count = self._found_count - repaired
+        self.count = len(self._found_keys)
+        self.scanned = {
+            key for key in self._found_keys if not key.startswith(_UNSCANNED_KEY_PREFIXES)
+        }
         self.left = tuple(left[:KEYS_SHOWN_MAX])
         return repaired > 0
 

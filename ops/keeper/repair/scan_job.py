@@ -223,7 +223,7 @@ class ShardScan:
             self.progress.due
             or self._moved_some
             or self._needs_retry
-            or self.redundancy.damaged > self.damaged_records.count
+            or self.redundancy.has_seen_other_damage(self.damaged_records.scanned)
             or (self._catch_up is not None and self._catch_up.has_work())
         )
 
@@ -271,7 +271,7 @@ class ShardScan:
             or self._moved_some
             # An offline drive is no longer waited for, so its shards must be rebuilt.
             or progress.unseen - view.awaited - view.live
-            or self.redundancy.damaged > self.damaged_records.count
+            or self.redundancy.has_seen_other_damage(self.damaged_records.scanned)
             or (self._needs_retry and self._clock.monotonic() >= self._retry_at)
         ):
             return True
@@ -640,7 +640,7 @@ class ShardScan:
     async def _finish(self, scan: _RunningScan, findings: ScanFindings) -> None:
         # The blobs of records that were just repaired are examined in the next scan.
         findings.needs_retry |= await self.damaged_records.repair()
-        self.redundancy.damaged = 0
+        self.redundancy.forget_damage()
         totals = await self._read_totals()
         if self._is_saved:
             await save_scan(self._metastore, None, self._led())

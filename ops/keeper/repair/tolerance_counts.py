@@ -244,8 +244,8 @@ class ToleranceCounts:
         self._view = view
         self._clock = context.clock
         self._catch_up = catch_up
-        self.damaged = 0
-        """The number of records that the last count could not decode. A shard scan repairs them."""
+        self._damaged: set[bytes] | None = None
+        """The keys of the damaged records, if a count has ended since the last shard scan."""
         self.class_usage: ClassUsage | None = None
         """The schemes and drive classes that the last count found, until they are in the map."""
         self._newest: RedundancyCounter | None = None
@@ -255,6 +255,16 @@ class ToleranceCounts:
         self._recount_at = math.inf
         self._time_left, self._time_added_at = SAVED_UP_SECONDS_MAX, self._clock.monotonic()
         self._cached_totals: tuple[frozenset[DriveId], dict[int, BlobTotal]] | None = None
+
+    def has_seen_other_damage(self, known: set[bytes]) -> bool:
+        """Return whether records were damaged or replaced since a shard scan left those `known`."""
+        has_new = self._running is not None and not self._running.damaged <= known
+        return has_new or self._damaged not in (None, known)
+
+    def forget_damage(self) -> None:
+        self._damaged = None
+        if self._running is not None:
+            self._running.damaged.clear()
 
     def store_scan_result(self, counter: RedundancyCounter, began: float, epoch: int) -> None:
         """Store the result of a scan that started at the monotonic time `began`, in map `epoch`."""
@@ -329,8 +339,8 @@ class ToleranceCounts:
             self._time_left -= self._clock.monotonic() - began
         if count is not self._running:
             return  # a shard scan has stored a newer count
-        self.damaged = max(len(count.damaged), 0 if is_complete else self.damaged)
         if is_complete:
+            self._damaged = count.damaged
             self._finish(count)
             self._on_counted({left: blobs for left, (blobs, _) in count.counter.totals().items()})
             await self.save()

@@ -128,6 +128,22 @@ async def test_newly_damaged_record_is_found_by_the_next_count() -> None:
     assert found.value == before
 
 
+async def test_the_report_follows_records_that_are_replaced_or_damaged_later():
+    cluster = await create_filled_cluster()
+    first, second = await cluster.metastore.get_many(
+        [keys.current_object_key(BucketId(bytes(8)), name) for name in (b"5", b"6")]
+    )
+    assert first
+    assert second
+    for damaged, reported in ((first, ["5"]), (second, ["6"]), (None, [])):
+        puts = [Put(kv.key, b"\xffjunk" if kv is damaged else kv.value) for kv in (first, second)]
+        await cluster.metastore.txn(Txn((), tuple(puts)))
+        cluster.clock.seconds += 1000
+        await cluster.repair.scan.redundancy.work()
+        await cluster.repair.work()
+        assert [name.split()[0] for name in cluster.repair.scan.damaged_records.left] == reported
+
+
 async def test_unrepairable_record_is_reported_and_its_shards_are_kept() -> None:
     cluster = await create_filled_cluster()
     key = keys.current_object_key(BucketId(bytes(8)), b"6")
