@@ -20,6 +20,7 @@ class KeeperFindings:
     is_running: bool = True
     has_scanned: bool = True
     """Whether a scan of all objects has finished since this keeper became the leader."""
+    has_rebuilt_shards: bool = False
     scanned_epoch: int | None = None
     """The map epoch of the last complete scan. None means the current epoch."""
     verified_slots: frozenset[int] | None = None
@@ -63,6 +64,7 @@ def keeper_findings_of(jobs: JobStatuses) -> KeeperFindings:
     return KeeperFindings(
         is_running=jobs.repair is not None,
         has_scanned=bool(repair.epoch),
+        has_rebuilt_shards=repair.rebuilt_shards > 0,
         scanned_epoch=repair.epoch,
         verified_slots=frozenset(repair.covered_slots),
         scanned_runs=repair.scanned_runs,

@@ -124,6 +124,8 @@ def tolerance_if_restarted_drives_are_lost(
     `presumed` is the tolerance if they have lost none. A restart alone is no sign of unreadable
     objects, so it never makes the result negative.
     """
+    if inputs.keeper.has_rebuilt_shards and not inputs.keeper.has_scanned:
+        return min(presumed, 0)  # shards were lost during the stop, and nobody knows yet how many
     restarted = {drive.place.drive_id for drive in drives if drive.has_restarted}
     for earlier in inputs.earlier_maps:  # the node of a new drive is new, and has not restarted
         restarted &= {drive.drive_id for drive in earlier.drives}

@@ -279,3 +279,5 @@ def test_the_last_machines_of_a_service_that_requests_need_may_not_stop():
 def test_status_promises_no_tolerance_before_the_drives_are_checked():
     assert "2 more drives can fail" in tolerance_text(assess_health(settled(THREE)))
     assert not tolerance_text(assess_health(settled(THREE, keeper={"has_scanned": False})))
+    rebuilding = settled(THREE, keeper={"has_scanned": False, "has_rebuilt_shards": True})
+    assert assess_health(rebuilding).tolerance.drives == 0
