@@ -484,6 +484,7 @@ class GarbageRecord(Record, frozen=True, kw_only=True):
     parts to delete. `commit_id` comes from the deleted record, so that its writer can resolve an
     unknown outcome. `claimed` means that nothing can use the blobs again and their shards may be
     deleted. `skips_grace` means that no reader can have used the group within the grace period.
+    `is_moved` means that its object still exists, with a copy of the data.
     """
 
     commit_id: bytes
@@ -494,6 +495,7 @@ class GarbageRecord(Record, frozen=True, kw_only=True):
     owner_key: bytes = b""
     claimed: bool = False
     skips_grace: bool = False
+    is_moved: bool = False
 
 
 class CurrentMapEpochRecord(Record, frozen=True, kw_only=True):

@@ -103,7 +103,12 @@ class BackgroundJobs:
         self.guard = DeletionGuard(clients.metastore)
         self._checked = for_deleting_jobs(clients.metastore)
         self.garbage = GarbageCollector(
-            self._checked, clients.objects, nodes, clients.clock, clients.topology
+            self._checked,
+            clients.objects,
+            nodes,
+            clients.clock,
+            clients.topology,
+            has_log_on_drives=clients.machine is not None,
         )
         self.sweep = OrphanSweep(self._checked, nodes, self.view, clients.clock, clients.objects)
         self.repair = Repair(

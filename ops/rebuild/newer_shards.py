@@ -29,6 +29,7 @@ from gateway.metadata.content import (
     content_of,
     count_linked_parts,
     required_format,
+    with_content,
 )
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import MetadataError
@@ -45,8 +46,11 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
+from gateway.metadata.rewind.rules import is_same_write
 from gateway.metadata.snapshots import MetadataRebuiltRecord, digest_of
+from gateway.metadata.transactions.blob_groups import group_unclaimed_compare, replace_record_writes
 from gateway.metadata.transactions.stored_blob import StoredBlob
+from gateway.metadata.unreadable import entry_or_placeholder
 from gateway.s3.message import Principal
 from ops.errors import OperationFailed
 from ops.keeper.batches import chunks
@@ -329,14 +333,19 @@ async def _recover_object(clients: Clients, bucket: BucketEntry, item: Unrecorde
     record_key = bucket.object_key(item.key)
     owner = await _owner_of(clients, bucket.name)
     bucket, present = await clients.metadata.lookup(bucket.name, item.key, owner)
+    if (stored_format := required_format(record)) > 1:
+        await MapStore(clients.metastore).raise_stored_format(stored_format)
+    version_key = keys.version(record_key, record.order)
+    (older,) = await clients.metastore.get_many([version_key])
+    for known in (present, entry_or_placeholder(version_key, older)):
+        if known and known.record.group != record.group and is_same_write(known.record, record):
+            return await _repeat_move(clients, known, record, item.envelope.owner_key)
     if present is not None and present.record.modified_ms > record.modified_ms:
         return "a newer object has the same key"
     if record.version_id and bucket.record.versioning != ENABLED:
         return "it would replace other versions: enable versioning on its bucket, and repeat this"
     data = _last_blob(record)
     assert data is not None
-    if (stored_format := required_format(record)) > 1:
-        await MapStore(clients.metastore).raise_stored_format(stored_format)
     compares: tuple[Compare, ...] = ()
     writes: tuple[Put, ...] = ()
     if count_linked_parts(content := content_of(record)):
@@ -356,14 +365,50 @@ async def _recover_object(clients: Clients, bucket: BucketEntry, item: Unrecorde
     return ""
 
 
+async def _repeat_move(
+    clients: Clients, known: ObjectEntry, moved: ObjectRecord, owner_key: bytes
+) -> str:
+    """Give a version its re-encoded blob, because the original may have been deleted since."""
+    key, content = known.record_key, content_of(moved)
+    if not isinstance(content, SingleBlob):
+        return ""  # an append that the metadata has, and has moved since
+    record = msgspec.structs.replace(
+        with_content(known.record, content),
+        group=moved.group,
+        group_owner=b"" if owner_key == key else owner_key,
+        storage_class=moved.storage_class,
+        scheme=moved.scheme,
+    )
+    writes = replace_record_writes(
+        key, record, encode(record), known.record, clients.clock.now_ms()
+    )
+    compares = (
+        key_unchanged_condition(key, known.mod_revision),
+        group_unclaimed_compare(moved.group),
+    )
+    done = await clients.metastore.txn(
+        Txn(compares, (*writes, *_build_repair_marks(clients, content.data)))
+    )
+    return "" if done.succeeded else "the object has changed meanwhile: repeat this"
+
+
 async def _plan_lost_append(
     clients: Clients, present: ObjectEntry, appended: ObjectRecord
 ) -> appends.AppendPlan | None:
     """Plan to repeat an append whose record was lost. Return None unless it continues `present`."""
     blobs = await body_blobs(present.record, clients.objects)
     kept = (await body_blobs(appended, clients.objects))[:-1]
-    if blobs[: len(kept)] != kept or present.record.size_bytes >= appended.size_bytes:
+    if len(kept) > len(blobs) or present.record.size_bytes >= appended.size_bytes:
         return None
+    # A blob always follows the same data. A re-encoded part names the blob that it is a copy of.
+    if (ours := blobs[len(kept) - 1]) != kept[-1]:
+        copy, _ = await _verify_blob(clients, BlobId(kept[-1].blob))
+        if (
+            copy is None
+            or ours.blob not in copy.record
+            or decode(ObjectRecord, copy.record).commit_id != ours.blob
+        ):
+            return None
     return await appends.plan_merge(clients.metastore, present, len(blobs) - len(kept))
 
 

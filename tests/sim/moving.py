@@ -113,7 +113,7 @@ def moves_ignore_what_they_replace(world: World) -> None:
 def moves_keep_the_old_bytes_out_of_the_garbage(world: World) -> None:
     """Do not queue the old blobs of a moved object as garbage."""
     objects_move(world)
-    ops.keeper.reencoding.object_move.release_blob_group_writes = lambda *_: ()
+    ops.keeper.reencoding.object_move.release_blob_group_writes = lambda *_, **__: ()
 
 
 MUTATIONS: dict[str, Callable[[World], None]] = {

@@ -72,7 +72,12 @@ from placement.metastore.transactions import matches
 
 
 def queue_garbage_put(
-    record_key: bytes, record: ObjectRecord, now_ms: int, *, skips_grace: bool = False
+    record_key: bytes,
+    record: ObjectRecord,
+    now_ms: int,
+    *,
+    skips_grace: bool = False,
+    is_moved: bool = False,
 ) -> Put:
     """Return the write that queues a deleted or replaced object's blobs for garbage collection."""
     owned = owned_content(content_of(record))
@@ -84,15 +89,16 @@ def queue_garbage_put(
         group=record.group,
         owner_key=record.group_owner or record_key,
         skips_grace=skips_grace,
+        is_moved=is_moved,
     )
     return Put(keys.garbage(record.group), encode(entry))
 
 
 def release_blob_group_writes(
-    record_key: bytes, record: ObjectRecord, now_ms: int
+    record_key: bytes, record: ObjectRecord, now_ms: int, *, is_moved: bool = False
 ) -> tuple[Operation, ...]:
     """Return the writes that drop an object's reference to its blobs and queue them as garbage."""
-    garbage = queue_garbage_put(record_key, record, now_ms)
+    garbage = queue_garbage_put(record_key, record, now_ms, is_moved=is_moved)
     if record.group_owner:
         return (garbage, DeleteRange(keys.group_reference_key(record.group, record_key)))
     return (garbage,)

@@ -29,6 +29,7 @@ from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.multipart.uploads import delete_part_records, remaining_parts
 from gateway.metadata.records import BlobRef, GarbageRecord, RecordError, decode
+from gateway.metadata.snapshots import SnapshotState
 from gateway.metadata.transactions.blob_groups import claim_queued, confirm_garbage_claims
 from ops.keeper.batches import BATCH_TXNS, chunks, commit_all, commit_batch, run_concurrently
 from ops.keeper.framework.share import ALL_RANGES, Share
@@ -95,6 +96,7 @@ class GarbageEntryState(msgspec.Struct):
     last_pass: int = 0
     """The number of the last pass that found the entry in the queue."""
     done: bool = False
+    is_moved: bool = False
     awaited_drives: frozenset[DriveId] = _NO_DRIVES
     """The offline drives that may still hold shards of an entry that is `done`."""
 
@@ -121,8 +123,11 @@ class GarbageCollector:
         nodes: Mapping[str, NodeInterface],
         clock: Clock,
         topology: ShardPlacementSource | None = None,
+        *,
+        has_log_on_drives: bool = False,
     ) -> None:
         """Without a `topology`, all drives are searched for every blob."""
+        self._has_log_on_drives = has_log_on_drives
         self._metastore = metastore
         self._objects = objects
         self._nodes = nodes
@@ -187,7 +192,7 @@ class GarbageCollector:
         self._note_offline_drives()
         await self._windows.read()
         due, expired, has_more = await self._read_queue()
-        due = await self._exclude_groups_being_read(due)
+        due = await self._exclude_groups_being_read(await self._exclude_recent_moves(due))
         if not has_more:
             self._end_pass()
         await self._run_in_batches(self._delete_queue_entries, expired)
@@ -252,6 +257,7 @@ class GarbageCollector:
             if record is not None and record.skips_grace:
                 now -= GRACE_SECONDS
             entry = self._seen[kv.key] = GarbageEntryState(now, kv.mod_revision)
+            entry.is_moved = record is not None and record.is_moved and not record.claimed
         entry.last_pass = self._pass
         return entry
 
@@ -261,6 +267,16 @@ class GarbageCollector:
         self._done = sum(entry.done for entry in self._seen.values())
         self.read_bytes, self._read_bytes_in_pass = self._read_bytes_in_pass, 0
         self._pass += 1
+
+    async def _exclude_recent_moves(self, due: list[QueueEntry]) -> list[QueueEntry]:
+        """Keep an object's old data while metadata that is rebuilt from the drives would name it."""
+        if self._has_log_on_drives or not any(entry.is_moved for _, entry in due):
+            return due
+        (found,) = await self._metastore.get_many([keys.SNAPSHOT])
+        if (state := try_decode(SnapshotState, found)) is None:
+            return due
+        copied = state.logged if state.is_restorable else 0
+        return [(kv, entry) for kv, entry in due if not entry.is_moved or kv.mod_revision <= copied]
 
     async def _exclude_groups_being_read(self, due: list[QueueEntry]) -> list[QueueEntry]:
         # Check after the grace period, by which time every long read has registered itself.

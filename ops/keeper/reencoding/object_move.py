@@ -132,7 +132,7 @@ class ObjectMove:
             record, group=copy.group, group_owner=b"" if is_first_owner else copy.group_owner
         )
         writes = [
-            *release_blob_group_writes(key, old, self._clock.now_ms()),
+            *release_blob_group_writes(key, old, self._clock.now_ms(), is_moved=True),
             DeleteRange(keys.reencode_marker_key(key)),
             *others,
         ]
@@ -195,7 +195,7 @@ class ObjectMove:
         """Store a group's copy. Return a record of all data up to it, and what its commit needs.
 
         A recovery restores a record of a single blob from its shards. So only if the blob `is_whole`
-        object may they have such a record.
+        object may they have such a record. Other parts name their original as the commit id.
         """
         source, group = content_of(layer.user), None
         has_manifest = below.base is None and source.manifest is not None
@@ -227,7 +227,7 @@ class ObjectMove:
             if is_whole and isinstance(source, SingleBlob):
                 await store(staged, with_moved_content(wanted, alone, alone.parts))
             else:
-                await store(staged, with_content(wanted, alone))
+                await store(staged, replace(with_content(wanted, alone), commit_id=old.data.blob))
             parts.append(part)
         manifest = await store_manifest(parts) if has_manifest else None
         content = Multipart(

@@ -187,7 +187,7 @@ def the_sweep_does_not_claim(world: World) -> None:
 @mutation("the transaction that removes a record queues its group as garbage", "power")
 def garbage_is_not_queued(world: World) -> None:
     """Leave the shards of replaced and deleted objects to the sweep."""
-    gateway.metadata.transactions.blob_groups.release_blob_group_writes = lambda *ignored: ()
+    gateway.metadata.transactions.blob_groups.release_blob_group_writes = lambda *_, **__: ()
     gateway.metadata.objects.versions._release_blob_group = lambda *ignored, **named: None
 
 

@@ -1,12 +1,18 @@
 """Writes to a drive class whose drives are full or fail."""
 
+import base64
 import dataclasses
+import os
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from gateway.blobs.content.body_staging import stage_body
 from gateway.blobs.errors import DriveClassFull, DriveClassUnavailable, PlacementChanged
+from gateway.blobs.read.reader import BlobStream
+from gateway.blobs.write.bodies import StreamBody
+from gateway.blobs.write.hashing import NoHashing
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, encode
 from placement.drive_classes import HDD, SSD, drive_class_of
@@ -86,3 +92,14 @@ async def test_no_write_commits_on_a_class_after_it_is_retired(
         with pytest.raises(PlacementChanged):
             await f.store.renew(staged)
         assert drive_class_of((await f.store.restage(staged)).ref.blob) == ""
+
+
+@pytest.mark.parametrize(("repeats", "is_compressed"), [(1, False), (10, True)])
+async def test_compression_never_costs_space_by_making_an_object_small(
+    tmp_path, repeats, is_compressed
+):
+    data = b"".join(base64.b64encode(os.urandom(30)) * repeats for _ in range(1500 // repeats))
+    async with running(four_ssds_and_six_hard_disks(tmp_path)) as f:
+        body = StreamBody(BlobStream.of(data))
+        staged = await stage_body(f.store, body, len(data), NoHashing(), None, may_compress=True)
+        assert (staged.compression is not None) == is_compressed

@@ -522,13 +522,18 @@ async def test_a_restored_object_of_reduced_width_is_queued_for_re_encoding():
     assert record.data is not None
     narrow = msgspec.structs.replace(record.data, k=2, size_bytes=1 << 20)
     await put(store, "narrow", msgspec.structs.replace(record, data=narrow))
+    listed = store.record()  # its parts may be narrow, although its manifest is not
+    listed = msgspec.structs.replace(listed, data=None, manifest=listed.data)
+    entry = await store.metadata.buckets.read_unchecked("bucket")
+    await store.metadata.commits.commit(entry, entry.object_key("listed"), listed, new_group=True)
     await store.write("small")
     then = store.now_us()
     for name in await store.objects():
         await delete(store, name)
     await store.rewind(time_us=then)
     assert [kv.key[-8:] for kv in await store.under(keys.REDUCED_WIDTH)] == [
-        b"narrow" + keys.KEY_TERMINATOR
+        b"listed" + keys.KEY_TERMINATOR,
+        b"narrow" + keys.KEY_TERMINATOR,
     ]
 
 

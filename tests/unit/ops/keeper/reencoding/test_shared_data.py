@@ -16,7 +16,8 @@ from gateway.blobs.write.bodies import StreamBody
 from gateway.domain.versions import format_version_id
 from gateway.metadata import keys
 from gateway.metadata.history_format.history_records import HistoryHead, decode_past_object
-from gateway.metadata.records import decode
+from gateway.metadata.records import decode, encode
+from gateway.metadata.snapshots import SnapshotState
 from gateway.operations.objects.ranges import stream_range
 from ops.admin.reencoding import cancel_reencoding, describe_reencoding, start_reencoding
 from ops.keeper.bucket_history.charges import ChargeRecount
@@ -26,8 +27,10 @@ from ops.keeper.reencoding.buckets import BucketReencoding
 from ops.keeper.reencoding.moved_groups import MovedGroupCleanup
 from ops.keeper.reencoding.parts import PartCopier
 from ops.keeper.repair.shard_scan import scan_blob_pages
+from ops.rebuild.newer_shards import find_unrecorded_writes, recover_writes
 from placement.ids import Epoch
-from placement.metastore.interface import Put, Range, Txn
+from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
+from placement.metastore.writes import write_all
 from storage_node.formats.shard import decode_envelope
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.multipart_service import service
@@ -315,3 +318,58 @@ async def test_a_run_names_what_it_could_not_move_and_waits_for_drives(bucket):
         1,
         ["damaged"],
     )
+
+
+async def test_old_data_stays_until_the_drives_hold_the_new_record(bucket):
+    async def snapshot_now():
+        revision = (await bucket.memory.range(Range(keys.SNAPSHOT))).revision
+        state = SnapshotState(
+            chain=b"", number=1, started_ms=0, logged=revision, logged_ms=0, whole=True
+        )
+        await bucket.memory.txn(Txn((), (Put(keys.SNAPSHOT, encode(state)),)))
+
+    await bucket.append("key")
+    await bucket.set(scheme=NEW)
+    await snapshot_now()
+    await bucket.reencode()
+    await bucket.settle()
+    assert len(bucket.stored()) == 2
+    await snapshot_now()
+    await bucket.settle()
+    assert len(bucket.stored()) == 1
+
+
+async def test_writes_are_put_back_after_a_move_that_the_metadata_has_lost(bucket):
+    await bucket.set(versioning="Enabled", scheme=NEW)
+    for key, size in (("plain", 2000), ("log", 90_000), ("log", 2000)):
+        await bucket.append(key, size)
+    await bucket.set(scheme=None)
+    backup = (await bucket.memory.range(Range(b"\0", b"\xff"))).kvs
+    await bucket.reencode()
+    for _ in range(4):
+        bucket.clock.wall_ms += 1
+        await bucket.append("log", 200)
+    live = (keys.OBJECTS, keys.VERSIONS)
+    expected = {key: one for key, one in (await bucket.contents()).items() if key.startswith(live)}
+    await write_all(bucket.memory, [DeleteRange(b"\0", b"\xff")])
+    await write_all(bucket.memory, [Put(kv.key, kv.value) for kv in backup])
+
+    clients, service = bucket.clients, bucket.service
+    clients.nodes = clients.live_nodes = {"n": service.node}
+    clients.objects, clients.topology = service.store, service.topology
+    found = [one async for one in find_unrecorded_writes(clients, lambda _: None, 0)]
+    assert [reason async for _, reason in recover_writes(clients, found)] == [""] * 5
+    assert {
+        key: one for key, one in (await bucket.contents()).items() if key.startswith(live)
+    } == expected
+
+
+async def test_moving_history_makes_a_concurrent_expiry_start_over(bucket):
+    """Expiry compares only the head, and would release the old group instead of the new one."""
+    await bucket.append("key")
+    await bucket.service.call("DeleteObject", "DELETE", "key")
+    await bucket.set(scheme=NEW)
+    heads = Range(keys.HISTORY_HEADS, prefix_end(keys.HISTORY_HEADS))
+    (before,) = (await bucket.memory.range(heads)).kvs
+    await bucket.reencode()
+    assert (await bucket.memory.range(heads)).kvs[0].mod_revision > before.mod_revision
