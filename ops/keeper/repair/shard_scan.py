@@ -21,6 +21,7 @@ from gateway.metadata.content import (
     require_complete,
 )
 from gateway.metadata.families import OBJECT_DATA, family_of, held_content
+from gateway.metadata.history_format.history_records import NO_OBJECT, PURGED
 from gateway.metadata.records import BlobRef, ObjectRecord, ObjectRecordDamaged, Record, RecordError
 from ops.keeper.batches import chunks
 from ops.keeper.repair.loss_tolerance import loss_tolerance
@@ -48,6 +49,7 @@ delayed.
 BLOBS_PER_NODE = 64
 LOOKUPS_PER_CALL = 256
 """The number of lookups of one blob on one drive per request to a node."""
+_MARKER_PREFIXES = (keys.DELETE_MARKERS, *keys.HISTORY_RECORD_PREFIXES)
 
 
 class ShardLocation(msgspec.Struct, frozen=True):
@@ -153,11 +155,12 @@ async def scan_blob_pages(
         partial(_all_versions, metastore),
         partial(_objects_sharing_blobs, metastore),
         partial(_pages_with_prefix, metastore, keys.SNAPSHOT_PARTS, PAGE_RECORDS),
+        *(partial(_damaged_markers, metastore, prefix) for prefix in _MARKER_PREFIXES),
     )
     for step, read in list(enumerate(steps))[start.step :]:
         page, records = BlobPage(), 0
         async for kvs, key, heirs in read(start.key if step == start.step else b""):
-            page.next, records = ScanPosition(step, key), records + max(len(kvs), 1)
+            page.next, records = ScanPosition(step, key), records + (len(kvs) or PAGE_REFERENCES)
             for kv in kvs:
                 await _add_blobs(page, kv, objects, is_heir=kv.key in heirs)
             if max(len(page.refs), records) >= blobs_min:
@@ -189,6 +192,13 @@ async def _add_blobs(page: BlobPage, kv: KeyValue, objects: ObjectStore, *, is_h
     except (ObjectsError, RecordError) as error:
         assert content.manifest is not None
         page.unlisted.append((content.manifest, error))
+
+
+async def _damaged_markers(metastore: Metastore, prefix: bytes, start: bytes) -> _RecordPages:
+    """Yield only damaged records. No other step reads the delete markers under this prefix."""
+    async for kvs, key, _ in _pages_with_prefix(metastore, prefix, PAGE_RECORDS, start):
+        records = [kv for kv in kvs if kv.value not in (NO_OBJECT, PURGED)]
+        yield [kv for kv in records if try_decode(ObjectRecord, kv) is None], key, ()
 
 
 async def _pages_with_prefix(
