@@ -340,6 +340,9 @@ async def _recover_object(clients: Clients, bucket: BucketEntry, item: Unrecorde
     for known in (present, entry_or_placeholder(version_key, older)):
         if known and known.record.group != record.group and is_same_write(known.record, record):
             return await _repeat_move(clients, known, record, item.envelope.owner_key)
+    marker = await clients.metadata.versions.current_delete_marker(bucket, item.key)
+    if marker is not None and marker.record.modified_ms > record.modified_ms:
+        return "its key was deleted later"
     if present is not None and present.record.modified_ms > record.modified_ms:
         return "a newer object has the same key"
     if record.version_id and bucket.record.versioning != ENABLED:

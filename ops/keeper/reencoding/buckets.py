@@ -3,6 +3,7 @@
 import logging
 from collections import deque
 from collections.abc import Iterator
+from contextlib import aclosing
 from typing import Final
 
 from msgspec.structs import replace
@@ -13,6 +14,10 @@ from gateway.context import Context
 from gateway.domain.storage_classes import StorageClassHasNoScheme
 from gateway.kms.interface import KeyServiceError
 from gateway.metadata import keys
+from gateway.metadata.content import (
+    SingleBlob,
+    content_of,
+)
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import NoSuchBucket
 from gateway.metadata.history_format.history_records import decode_past_object
@@ -22,7 +27,9 @@ from ops.keeper.batches import run_concurrently
 from ops.keeper.reencoding.parts import PartConverter
 from ops.keeper.reencoding.runs import DONE, INCOMPLETE, ReencodingRun, bucket_id_of, save_run
 from ops.keeper.reencoding.scheme_change import ObjectReencoder
-from ops.keeper.tolerant_reads import iter_readable
+from ops.keeper.repair.catch_up.changed_blobs import iter_writes
+from ops.keeper.tolerant_reads import iter_readable, try_decode
+from placement.errors import RevisionCompacted
 from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
@@ -57,7 +64,14 @@ def after_pass(run: ReencodingRun) -> ReencodingRun:
     if run.passes >= PASSES_MAX:
         return replace(run, state=INCOMPLETE)
     return replace(
-        run, passes=run.passes + 1, position=b"", checked=0, changed=0, failed=0, failures=()
+        run,
+        passes=run.passes + 1,
+        position=b"",
+        revision=0,
+        checked=0,
+        changed=0,
+        failed=0,
+        failures=(),
     )
 
 
@@ -125,6 +139,7 @@ class _Step:
 
         try:
             await run_concurrently(self._visit, take(), _OBJECTS_AT_ONCE)
+            await self._visit_moved_records(within, page.revision)
         except NotEnoughDrives as error:
             note_failure(error)
             return replace(
@@ -142,6 +157,26 @@ class _Step:
             if following
             else after_pass(self._run)
         )
+
+    async def _visit_moved_records(self, within: bytes, until: int) -> None:
+        """Check what was renamed, copied or restored since the last step, which a pass could miss.
+
+        That is needless once another pass is certain.
+        """
+        run, prefixes = self._run, tuple(family + within for family in _FAMILIES)
+        if 0 < run.revision < until and not (run.changed or run.is_dry_run):
+            try:
+                async with aclosing(
+                    iter_writes(self._context.metadata.metastore, run.revision, until)
+                ) as writes:
+                    async for kv in writes:
+                        if kv.key.startswith(prefixes) and not _is_new_upload(kv, run):
+                            await self._visit(kv)
+                        if self._run.changed:
+                            break
+            except RevisionCompacted:
+                self._ask_for_another_pass()
+        self._run = replace(self._run, revision=until, checked=run.checked)
 
     async def _visit(self, kv: KeyValue) -> None:
         if (found := decode_past_object(kv)) is None or found.record.delete_marker:
@@ -208,6 +243,13 @@ class _Step:
 
     def _ask_for_another_pass(self) -> None:
         self._run = replace(self._run, changed=self._run.changed + 1)
+
+
+def _is_new_upload(kv: KeyValue, run: ReencodingRun) -> bool:
+    record = try_decode(ObjectRecord, kv)
+    if record is None or record.group_owner or record.modified_ms <= run.started_ms:
+        return False
+    return isinstance(content_of(record), SingleBlob)
 
 
 def _is_stored_alike(one: ObjectRecord, other: ObjectRecord) -> bool:

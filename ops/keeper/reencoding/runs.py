@@ -31,6 +31,7 @@ class ReencodingRun(Record, frozen=True, kw_only=True):
     size_bytes: int = 0
     passes: int = 1
     position: bytes = b""
+    revision: int = 0  # up to which the writes behind `position` have been checked
     checked: int = 0
     changed: int = 0
     failed: int = 0

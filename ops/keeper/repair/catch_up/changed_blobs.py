@@ -26,6 +26,14 @@ async def iter_changed_blobs(
 
     Raises RevisionCompacted and BlobsUnknown.
     """
+    async with aclosing(iter_writes(metastore, after, until)) as writes:
+        async for kv in writes:
+            for blob in await _blobs_of_change(metastore, objects, kv):
+                yield blob
+
+
+async def iter_writes(metastore: Metastore, after: int, until: int) -> AsyncGenerator[KeyValue]:
+    """Yield what was written after revision `after`, at least up to `until`. Raises RevisionCompacted."""
     if after >= until:
         return
     # A watch of all keys is sure to report the revision `until`.
@@ -34,8 +42,7 @@ async def iter_changed_blobs(
         async for batch in batches:
             for event in batch.events:
                 if not event.deleted:
-                    for blob in await _blobs_of_change(metastore, objects, event.kv):
-                        yield blob
+                    yield event.kv
             if batch.revision >= until:
                 return
             note_progress()

@@ -343,6 +343,7 @@ async def test_writes_are_put_back_after_a_move_that_the_metadata_has_lost(bucke
     await bucket.set(versioning="Enabled", scheme=NEW)
     for key, size in (("plain", 2000), ("log", 90_000), ("log", 2000)):
         await bucket.append(key, size)
+    await bucket.service.call("DeleteObject", "DELETE", "plain")
     await bucket.set(scheme=None)
     backup = (await bucket.memory.range(Range(b"\0", b"\xff"))).kvs
     await bucket.reencode()
@@ -373,3 +374,16 @@ async def test_moving_history_makes_a_concurrent_expiry_start_over(bucket):
     (before,) = (await bucket.memory.range(heads)).kvs
     await bucket.reencode()
     assert (await bucket.memory.range(heads)).kvs[0].mod_revision > before.mod_revision
+
+
+async def test_an_object_that_is_renamed_behind_the_pass_is_not_missed(bucket, monkeypatch):
+    monkeypatch.setattr("ops.keeper.reencoding.buckets.PAGE_RECORDS", 1)
+    await bucket.metadata.bucket_history.set_retention("bucket", 0)
+    await bucket.append("z")
+    await bucket.set(scheme=NEW)
+    await bucket.append("m")
+    await start_reencoding(bucket.clients, "bucket", "", is_dry_run=False)
+    await bucket.job.work()
+    await bucket.service.call("RenameObject", "PUT", "a?renameObject", x_amz_rename_source="z")
+    assert (await bucket.reencode()).state == "done"
+    assert {ref.m for ref in await bucket.data_blobs()} == {1}
