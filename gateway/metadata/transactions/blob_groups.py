@@ -62,6 +62,7 @@ from placement.metastore.interface import (
     ReplicatedMetastore,
     Txn,
     key_absent_condition,
+    key_exists_condition,
     key_unchanged_condition,
     key_unchanged_since_read_condition,
     prefix_empty_condition,
@@ -207,7 +208,20 @@ async def claim_queued(
         _GroupState(record.group, record.owner_key, owners, reference is not None, queued, base)
         for (queued, record), reference, base in zip(entries, references, bases, strict=True)
     )
-    return [await _build_claim(metastore, state, now_ms) for state in states]
+    return [
+        await _build_claim(metastore, one, now_ms) or _postpone_if_unknown(one) for one in states
+    ]
+
+
+def _postpone_if_unknown(state: "_GroupState") -> Txn | None:
+    """Return a claim that fails, and so is retried, if only a damaged record may use the group."""
+    owner = state.owners.get(_owner_keys(state.owner_key)[-1])
+    if owner is not None and not state.is_referenced:
+        try:
+            decode(ObjectRecord, owner.value)
+        except RecordError:
+            return Txn((key_absent_condition(owner.key), key_exists_condition(owner.key)))
+    return None
 
 
 async def find_used_groups(metastore: Metastore, owner_keys: Mapping[bytes, bytes]) -> set[bytes]:

@@ -387,3 +387,14 @@ async def test_an_object_that_is_renamed_behind_the_pass_is_not_missed(bucket, m
     await bucket.service.call("RenameObject", "PUT", "a?renameObject", x_amz_rename_source="z")
     assert (await bucket.reencode()).state == "done"
     assert {ref.m for ref in await bucket.data_blobs()} == {1}
+
+
+async def test_old_data_is_collected_once_the_record_at_its_key_is_readable_again(bucket):
+    await bucket.append("key")
+    await bucket.set(scheme=NEW)
+    await bucket.reencode()
+    (entry,) = await bucket.entries()
+    for value, blobs in ((b"\x01junk", 2), (encode(entry.record), 1)):
+        await bucket.memory.txn(Txn((), (Put(entry.record_key, value),)))
+        await bucket.settle()
+        assert len(bucket.stored()) == blobs
