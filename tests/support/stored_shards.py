@@ -5,6 +5,7 @@ from contextlib import closing
 from pathlib import Path
 
 from storage_node.formats.layout import INDEX_NAME
+from storage_node.index.index import decode_entry
 from storage_node.interface import SNAPSHOT_ID_SUFFIX
 from tests.support.store_process import StoreProcess
 
@@ -21,6 +22,19 @@ def shard_keys(store: StoreProcess) -> list[bytes]:
 
 def shard_keys_of_drive(drive: Path) -> list[bytes]:
     """Return the keys in one drive's index, without those of metadata snapshots."""
+    return list(_read_index(drive))
+
+
+def shard_sizes(store: StoreProcess) -> dict[bytes, int]:
+    """Return the size of each shard that `shard_keys` lists, without its envelope."""
+    return {
+        key: decode_entry(entry).length
+        for index in store.directory.glob(f"drive*/{INDEX_NAME}")
+        for key, entry in _read_index(index.parent).items()
+    }
+
+
+def _read_index(drive: Path) -> dict[bytes, bytes]:
     with closing(sqlite3.connect(f"{(drive / INDEX_NAME).as_uri()}?mode=ro", uri=True)) as file:
-        shards = file.execute("SELECT key FROM shards").fetchall()
-    return [key for (key,) in shards if not key[:-1].endswith(SNAPSHOT_ID_SUFFIX)]
+        shards = file.execute("SELECT key, entry FROM shards").fetchall()
+    return {key: entry for key, entry in shards if not key[:-1].endswith(SNAPSHOT_ID_SUFFIX)}

@@ -1,102 +1,53 @@
-"""Compares bucket history with a model, under seeded random operations on the S3 and admin ports."""
+"""Compares a store with a model, under seeded steps that cross all object features."""
 
-import asyncio
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
-from gateway.metadata import keys
-from placement.metastore.interface import Range, prefix_end
-from tests.functional.bucket_history.history_model import BucketModel
-from tests.support.change_feed import FeedClient, receive
-from tests.support.local_cluster import LocalCluster
-from tests.support.postgres_process import PostgresCluster, require_postgres
-from tests.support.sampling import sample_cases
-from tests.support.store_metadata import metadata_of
-from tests.support.store_process import StoreProcess, served
-from tests.support.stored_shards import shard_keys
-from tests.support.waiting import eventually
-
-FAST_KEEPER = {
-    "ops.keeper.bucket_history.sequencer.PARTIAL_PAGE_WAIT_SECONDS": 0.0,
-    "ops.keeper.bucket_history.expiry.PASS_SECONDS_MIN": 0.1,
-    "ops.keeper.bucket_history.rewind.POLL_SECONDS": 0.05,
-    "ops.keeper.gc.garbage.GRACE_SECONDS": 0.2,
-}
-SHORT_DAYS = {"OSTRAKA_LIFECYCLE_DAY_SECONDS": "0.1"}
-HISTORY_FAMILIES = (
-    *keys.HISTORY_RECORD_PREFIXES,
-    keys.PENDING_CHANGES,
-    keys.CHANGE_PAGES,
-    keys.BLOB_GROUP_REFERENCES,
+from tests.functional.bucket_history.generator.bucket import Bucket
+from tests.functional.bucket_history.generator.history_steps import rewind_to
+from tests.functional.bucket_history.generator.object_steps import put
+from tests.functional.bucket_history.generator.run import ALL_STEPS, PORTABLE_STEPS, run_steps
+from tests.functional.bucket_history.generator.space import check_drive_space, turn_history_off
+from tests.functional.bucket_history.generator.stores import (
+    EARLY_METADATA_SNAPSHOTS,
+    FAST_KEEPER,
+    SHORT_DAYS,
+    SMALL_PARTS,
+    generator_store,
+    history_cluster,
+    leftovers,
 )
-
-
-@contextmanager
-def history_cluster(directory: Path, metadata: str, *, gateways: int) -> Iterator[LocalCluster]:
-    """Run a cluster with a fast keeper and short days. `metadata` is "etcd" or "postgres"."""
-    with ExitStack() as ends:
-        database = ""
-        if metadata == "postgres":
-            require_postgres()
-            database = ends.enter_context(PostgresCluster()).create_database()
-        cluster = LocalCluster(
-            directory,
-            etcd_members=1,
-            nodes=1,
-            gateways=gateways,
-            drives_per_node=3,
-            environment=SHORT_DAYS,
-            database=database,
-            keeper_options=["--metadata-single-server"] if database else [],
-        )
-        cluster.constants |= FAST_KEEPER
-        yield ends.enter_context(cluster)
+from tests.support.change_feed import FeedClient, receive
+from tests.support.sampling import sample_cases
+from tests.support.store_process import StoreProcess, served
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
 def quick_store(tmp_path: Path) -> Iterator[StoreProcess]:
     """A store that collects garbage within seconds, so that data which history drops is lost."""
-    with served(tmp_path / "data", (), SHORT_DAYS, FAST_KEEPER) as store:
+    with served(tmp_path / "data", (), SHORT_DAYS, FAST_KEEPER | SMALL_PARTS) as store:
         yield store
 
 
-def leftovers(store: StoreProcess) -> list[bytes]:
-    """Return the keys of all retained records, changes and references, and of all objects' shards."""
-
-    async def read_keys() -> list[bytes]:
-        async with metadata_of(store) as metastore:
-            ranges = [Range(family, prefix_end(family)) for family in HISTORY_FAMILIES]
-            return [kv.key for found in await metastore.read(ranges) for kv in found.kvs]
-
-    return [*asyncio.run(read_keys()), *shard_keys(store)]
-
-
-@pytest.mark.faults
-def test_snapshots_rewinds_and_the_feed_match_the_model(quick_store: StoreProcess) -> None:
-    model = BucketModel(quick_store, "bucket", seed=1)
-    model.run(42)
-    model.check_marks(model.random.sample(model.marks, 4))
-    model.check_whole_feed()
-
-
-@pytest.mark.faults
-def test_history_matches_the_model_while_objects_change_drive_classes(
-    quick_store: StoreProcess,
-) -> None:
-    store = quick_store
-    drives = [drive["id"] for drive in store.admin("drive", "list")]
-    store.admin("drive", "set-class", "ssd", *drives[:3])
-    store.admin("drive", "set-class", "hdd", *drives[3:])
-    model = BucketModel(store, "bucket", seed=7)
-    for drive_class in ("ssd", "hdd"):
-        store.admin("bucket", "scheme", model.bucket, "2+1", "--drive-class", drive_class)
-        model.run(19)
-    model.check_marks(model.random.sample(model.marks, 3))
-    model.check_whole_feed()
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    ("seed", "rounds"),
+    [
+        *(pytest.param(seed, 1, marks=pytest.mark.faults) for seed in (1, 2)),
+        *(pytest.param(seed, 2, marks=pytest.mark.soak) for seed in sample_cases(range(3, 43), 4)),
+    ],
+)
+def test_all_object_features_match_the_model(tmp_path: Path, seed: int, rounds: int) -> None:
+    with generator_store(tmp_path, EARLY_METADATA_SNAPSHOTS if seed % 4 < 2 else {}) as store:
+        bucket = Bucket(store, seed)
+        run_steps(bucket, ALL_STEPS, rounds)
+        bucket.check_marks(bucket.random.sample(bucket.model.marks, 4 * rounds))
+        check_drive_space(bucket)
+        turn_history_off(bucket)
 
 
 @pytest.mark.soak
@@ -106,27 +57,28 @@ def test_snapshots_outlive_the_window_and_all_space_is_reclaimed(
     quick_store: StoreProcess, seed: int
 ) -> None:
     store = quick_store
-    models = [BucketModel(store, f"bucket-{n}", seed=10 * seed + n) for n in range(2)]
-    for model in models:
-        model.run(150)
-        model.check_marks(model.marks)
-        model.check_whole_feed()
-        store.admin("bucket", "history", model.bucket, "--keep", "1s", "--yes")
-    expired = ("ExpiredCursor", 410)
-    eventually(lambda: all(m.feed.error(cursor=m.first_cursor) == expired for m in models), 30)
+    buckets = [Bucket(store, seed=10 * seed + n) for n in range(2)]
+    for bucket in buckets:
+        run_steps(bucket, PORTABLE_STEPS, rounds=4)
+        bucket.check_marks(bucket.model.marks)
+        store.admin("bucket", "history", bucket.name, "--keep", "1s", "--yes")
+    expired, feeds = ("ExpiredCursor", 410), [bucket.feed for bucket in buckets]
+    eventually(lambda: all(f.client.error(cursor=f.first_cursor) == expired for f in feeds), 30)
     time.sleep(3)  # for the garbage collector to delete whatever expiry has released
     assert any(key[1:2] != b"/" for key in leftovers(store)), "the indexes must list shards"
-    for model in models:
-        assert model.feed.read_all(model.cursor)[0] == [], "a cursor at the end stays valid"
-        snapshots = [mark for mark in model.marks if mark.to == mark.label]
-        model.check_marks(snapshots)
-        model.rewind(model.random.choice(snapshots))
-        for each in store.admin("bucket", "snapshot", "list", model.bucket):
-            done = store.run_admin("bucket", "snapshot", "delete", model.bucket, each["name"])
+    for bucket in buckets:
+        assert bucket.feed.client.read_all(bucket.feed.cursor)[0] == [], (
+            "a cursor at the end stays valid"
+        )
+        snapshots = bucket.model.snapshots
+        bucket.check_marks(snapshots)
+        rewind_to(bucket, bucket.random.choice(snapshots))
+        for each in store.admin("bucket", "snapshot", "list", bucket.name):
+            done = store.run_admin("bucket", "snapshot", "delete", bucket.name, each["name"])
             # The snapshot of the last rewind is kept only for the window of one second.
             has_expired = "has no snapshot 'before-rewind-" in done.output
             assert done.exit_code == 0 or has_expired, done.output
-        model.delete_all_versions(model.bucket)
+        bucket.empty(bucket.name)
     try:
         eventually(lambda: not leftovers(store), 120)
     except AssertionError:
@@ -141,13 +93,12 @@ def test_cluster_matches_the_model_and_wakes_another_gateway(tmp_path: Path, met
         store = StoreProcess(
             tmp_path, endpoint=cluster.endpoints[0], admin_url=cluster.admin_urls[0]
         )
-        model = BucketModel(store, "bucket", seed=6)
-        model.feed = FeedClient(cluster.endpoints[1], store.credentials, model.bucket)
-        model.run(76)
-        model.check_marks(model.marks)
-        model.check_whole_feed()
-        waiting = model.feed.send(cursor=model.cursor, wait=30)
+        bucket = Bucket(store, seed=7)
+        bucket.feed.client = FeedClient(cluster.endpoints[1], store.credentials, bucket.name)
+        run_steps(bucket, PORTABLE_STEPS, rounds=2)
+        bucket.check_marks(bucket.model.marks)
+        waiting = bucket.feed.client.send(cursor=bucket.feed.cursor, wait=30)
         waiting.sock.settimeout(20)
         time.sleep(0.5)
-        model.put()
+        put(bucket)
         assert receive(waiting)["changes"]

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.functional.bucket_history.test_history_model import (
+from tests.functional.bucket_history.generator.stores import (
     FAST_KEEPER,
     SHORT_DAYS,
     history_cluster,

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.functional.bucket_history.test_history_model import FAST_KEEPER, SHORT_DAYS
+from tests.functional.bucket_history.generator.stores import FAST_KEEPER, SHORT_DAYS
 from tests.functional.bucket_history.test_stolen_key import (
     assert_restored,
     bodies,

@@ -12,7 +12,7 @@ from botocore.exceptions import ClientError
 from ops.config.environment import CANARY_SECONDS, SNAPSHOT_SECONDS
 from ops.store.map_store import MapStore
 from placement.ids import Epoch
-from tests.functional.bucket_history.test_history_model import FAST_KEEPER, SHORT_DAYS, leftovers
+from tests.functional.bucket_history.generator.stores import FAST_KEEPER, SHORT_DAYS, leftovers
 from tests.functional.bucket_history.test_history_recovery import await_repair, lose_drives, rebuild
 from tests.functional.drive_checks import locate
 from tests.functional.importing.import_command import ImportCommand
