@@ -83,9 +83,15 @@ class AppendWorkload:
             raise InvariantViolation(f"{key}: an append returned {response.code}")
         return response
 
-    async def copy(self, client: Client, key: str) -> None:
+    async def copy(self, client: Client, key: str) -> Response:
+        """Copy a log. Faults and racing copies may make that fail, but it must not be rejected."""
+        may_be_absent = self.size(key) == 0
         source = {"x-amz-copy-source": f"/{BUCKET}/{key}"}
-        await client.send("PUT", f"/{BUCKET}/{key}.copy", headers=source)
+        response = await client.send("PUT", f"/{BUCKET}/{key}.copy", headers=source)
+        is_expected = response.status == 409 or (may_be_absent and response.code == "NoSuchKey")
+        if 200 < response.status < 500 and not is_expected:
+            raise InvariantViolation(f"{key}: a copy returned {response.code}")
+        return response
 
     async def read(self, client: Client, key: str, *, must_succeed: bool = False) -> None:
         """Check that a log, or its copy, consists of appends and lacks none that was acknowledged."""

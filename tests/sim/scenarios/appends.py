@@ -66,7 +66,7 @@ async def appended_data_lives_as_long_as_a_record_uses_it(context: ScenarioConte
     """A copy keeps what later merges replace, a drain moves it all, and deletes free it all."""
     appends.INLINE_PARTS_MAX = 4  # type: ignore[misc]
     logs, client = await _start_log(context, 7), context.client()
-    await logs.copy(client, "log0")
+    assert b"<CopyObjectResult" in (await logs.copy(client, "log0")).body
     for _ in range(24):
         await logs.append(client, "log0")
     await context.sleep(50.0)
