@@ -16,6 +16,7 @@ from tests.bench.large.preparation import (
     QUICK_GARBAGE,
     REPORTS_BUCKET,
     end_history,
+    is_settled,
     prepare,
     put_lifecycle_rules,
     running,
@@ -108,11 +109,16 @@ def run_snapshot(store: Store) -> Iterator[Duration]:
         objects.put_extra(store, 1)
         return (status.jobs.snapshot and status.jobs.snapshot.number) or 0
 
-    with running(store, environment={SNAPSHOT_SECONDS: "1"}, is_busy=True):
-        first = store.wait_for("a snapshot", change_and_read_number)
-        store.wait_for("the next snapshot", lambda status: change_and_read_number(status) > first)
-        seconds = _time_whole_pass(store, "the snapshot", change_and_read_number)
-    yield Duration("metadata snapshot", seconds, store.size)
+    with running(store):
+        last = change_and_read_number(store.wait_until_ok())
+    with store.configured(environment={SNAPSHOT_SECONDS: "1"}):
+        store.start()
+        store.wait_for("a new snapshot", lambda status: change_and_read_number(status) > last)
+        began = time.monotonic()
+    with store.configured():  # with the usual interval, so that no further snapshot follows
+        store.start()
+        store.wait_for("the snapshot", is_settled)
+        yield Duration("metadata snapshot, across a restart", time.monotonic() - began, store.size)
 
 
 def run_row_check(store: Store) -> Iterator[Duration]:

@@ -130,18 +130,12 @@ def running(
     store: Store,
     constants: Mapping[str, float] | None = None,
     environment: Mapping[str, str] | None = None,
-    *,
-    is_busy: bool = False,
 ) -> Iterator[None]:
-    """Run the prepared store for the block, which begins when the store has settled.
-
-    With `is_busy`, the settings keep a job running, and the state `ok` is enough.
-    """
+    """Run the prepared store for the block, which begins when the store has settled."""
     prepare(store)
     load_page_cache(store)
     with store.configured(constants, environment):
         store.start()
         store.wait_until_ok()
-        if not is_busy:
-            store.wait_for("the jobs to settle", is_settled)
+        store.wait_for("the jobs to settle", is_settled)
         yield
