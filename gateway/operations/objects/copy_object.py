@@ -238,6 +238,7 @@ async def _copy_object(
 ) -> S3Response:
     attempts = Attempts(S3Error(ErrorCode.OPERATION_ABORTED), limit=5)
     may_share, first_state, checked = True, None, set[BlobRef]()
+    announced: ObjectRecord | None = None
     while await attempts.next():
         found, first_state = first_state or await _find_source_of_tags(context, copy), None
         entry, previous = await context.metadata.lookup(copy.bucket, copy.key, copy.principal)
@@ -253,6 +254,11 @@ async def _copy_object(
             context, copy.encryption, source.record, entry, storage, may_share=may_share
         )
         record = await _build_record(context, copy, source, entry, previous, plan, storage)
+        if announced is not None and entry.record.versioning:  # its headers may have been sent
+            record = msgspec.structs.replace(
+                record, version_id=announced.version_id, order=announced.order
+            )
+        announced = record
         announce(_build_response_headers(copy, entry, source, record))
         pace = build_copy_pacer(copy.throttle, source_bucket)
         try:

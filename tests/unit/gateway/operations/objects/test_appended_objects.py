@@ -6,12 +6,14 @@ import zlib
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from gateway.domain.multipart import PART_NUMBER_MAX
 from gateway.metadata.errors import NoSuchKey
 from gateway.operations.objects.object_writes import OBJECT_SIZE_BYTES_MAX
 from gateway.s3.errors import ErrorCode
 from ops.store.map_store import MapStore
+from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.multipart_service import refused, service, text_of
 
 __all__ = ["service"]
@@ -46,6 +48,20 @@ async def test_a_growing_log_is_copied_as_it_was_but_not_onto_itself(service, mo
     error = await refused(service.call("CopyObject", "PUT", "key", **source))
     assert error.code is ErrorCode.OPERATION_ABORTED
     assert await service.body() == b"one two " + b"more " * 6
+
+
+async def test_a_slow_copy_that_starts_over_keeps_the_version_id_that_it_has_sent(
+    service, monkeypatch
+):
+    monkeypatch.setattr("gateway.operations.keepalive_responses.KEEPALIVE_SECONDS", 0)
+    await service.rig.metadata.change_bucket(
+        "bucket", OWNER, lambda old: replace(old, versioning="Enabled")
+    )
+    for line in (b"one ", b"two "):
+        await append(service, line)
+    monkeypatch.setattr(service.store, "require_shards", lambda _: append(service, b"more "))
+    response = await service.call("CopyObject", "PUT", "copy", x_amz_copy_source="/bucket/key")
+    assert b"CopyObjectResult" in [group async for group in response.body.chunks()][-1][0]
 
 
 async def test_a_client_with_another_default_crc_can_append(service):
