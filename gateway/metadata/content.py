@@ -1,7 +1,7 @@
 """Where an object's data is: one type, derived from the layout fields of its record.
 
-Only this module reads and writes those fields, which `make lint` enforces. The cases share no base
-class on purpose: if a new one lacks `parts` or `manifest`, the type checker names every use of them.
+Only this module and the small GET touch those fields, which `make lint` enforces. The cases share no
+base class on purpose: if a new one lacks `parts` or `manifest`, the type checker names every use.
 """
 
 from typing import ClassVar, Final
@@ -98,6 +98,13 @@ def with_content(record: ObjectRecord, content: Content) -> ObjectRecord:
         is_appended=isinstance(content, Appended),
         linked_parts=count_linked_parts(content),
     )
+
+
+def with_first_blob(
+    record: ObjectRecord, data: BlobRef, saved_bytes: int, compression: BlobCompression | None
+) -> ObjectRecord:
+    """Give a new record its single blob. This is the cheaper form of `with_content` for a PUT."""
+    return replace(record, data=data, saved_bytes=saved_bytes, compression=compression)
 
 
 def with_moved_content(

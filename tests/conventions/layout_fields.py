@@ -8,7 +8,12 @@ from mypy.types import Type
 
 RECORD = "gateway.metadata.records.ObjectRecord"
 FIELDS = {"data", "parts", "manifest", "compression", "saved_bytes", "is_appended", "linked_parts"}
-ALLOWED_PATHS = ("gateway/metadata/content.py", "gateway/metadata/records.py", "tests/")
+ALLOWED_PATHS = (
+    "gateway/metadata/content.py",
+    "gateway/metadata/records.py",
+    "gateway/operations/objects/get_object.py",
+    "tests/",
+)
 MESSAGE = "Use gateway.metadata.content instead of the layout fields of ObjectRecord"
 
 

@@ -10,8 +10,7 @@ from gateway.blobs.write.hashing import Hashing, NoHashing, hash_in_memory_body
 from gateway.blobs.write.staging import MEMORY_SIZE_BYTES_MAX, StagedBlob
 from gateway.domain.storage.ciphertext import plain_size, stored_size
 from gateway.domain.storage.frames import FrameLayout
-from gateway.metadata.content import SingleBlob
-from gateway.metadata.records import BlobCompression, BlobRef
+from gateway.metadata.records import BlobCompression
 from gateway.s3.message import DecodedBody
 from placement.ids import GroupId
 from placement.schemes import Scheme
@@ -30,10 +29,6 @@ class StagedBody(msgspec.Struct, frozen=True, gc=False):
     """The size that clients see."""
     compression: BlobCompression | None = None
     saved_bytes: int = 0
-
-    def as_content(self, ref: BlobRef) -> SingleBlob:
-        """Describe the body as stored in `ref`, which differs from `blob` if it was written again."""
-        return SingleBlob(ref, self.size_bytes, self.saved_bytes, self.compression)
 
 
 async def stage_body(

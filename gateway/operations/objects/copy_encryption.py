@@ -18,7 +18,10 @@ from gateway.domain.notifications import EventCause
 from gateway.domain.storage_classes import StorageChoice
 from gateway.kms.customer import unwrap_customer_data_key
 from gateway.kms.interface import KeyUnusable
-from gateway.metadata.content import with_content
+from gateway.metadata.content import (
+    SingleBlob,
+    with_content,
+)
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.objects.read_leases import ending_read
 from gateway.metadata.records import BlobRef, EncryptionEnvelope, ObjectRecord
@@ -161,7 +164,10 @@ async def copy_by_rewriting_data(
 
     def build(ref: BlobRef) -> ObjectRecord:
         return msgspec.structs.replace(
-            with_content(copy.record, staged.as_content(ref)),
+            with_content(
+                copy.record,
+                SingleBlob(ref, staged.size_bytes, staged.saved_bytes, staged.compression),
+            ),
             group=ref.blob,
             group_owner=b"",
             etag=etag,

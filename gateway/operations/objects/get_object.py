@@ -7,7 +7,6 @@ from gateway.blobs.content.manifest import client_visible_parts
 from gateway.blobs.errors import BlobDamaged, BlobUnavailable
 from gateway.context import Context
 from gateway.domain.conditions import ConditionOutcome, ReadConditions, evaluate_read
-from gateway.metadata.content import SingleBlob, content_of
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import PreconditionFailed
 from gateway.metadata.records import Checksum, ObjectRecord, PartRef
@@ -224,18 +223,20 @@ async def _read_body(
 ) -> bytes | ResponseStream:
     """Read a range as bytes if available at once, or as a stream with a verified first chunk."""
     is_streamed = params.prefers_stream and window.length > _NEVER_STREAMED_BYTES_MAX
-    content = content_of(record)
+    # This path reads the layout fields itself, because `content_of` would add 1 % to a small GET.
     if (
         data_key is None
-        and isinstance(content, SingleBlob)
+        and record.data is not None
         and not is_streamed
-        and (content.compression is None or is_decoded_at_once(content))
+        and (
+            record.compression is None or is_decoded_at_once(record.size_bytes, record.compression)
+        )
     ):
-        whole = context.objects.try_read_sync(content.data)
+        whole = context.objects.try_read_sync(record.data)
         if whole is None:
-            whole = await context.objects.read_small(content.data)
+            whole = await context.objects.read_small(record.data)
         if whole is not None:
-            if content.compression is not None:
+            if record.compression is not None:
                 whole = decompress_frame(whole, record.size_bytes)
             return whole[window.offset : window.offset + window.length] if window.partial else whole
     await require_task()

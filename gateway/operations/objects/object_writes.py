@@ -15,7 +15,7 @@ from gateway.domain.quotas import ZERO_USAGE, UsageAmount
 from gateway.domain.storage_classes import StorageChoice
 from gateway.domain.tags import Tags
 from gateway.domain.versions import ENABLED
-from gateway.metadata.content import with_content
+from gateway.metadata.content import with_first_blob
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord
 from gateway.metadata.transactions.stored_blob import StoredBlob
@@ -180,7 +180,7 @@ async def commit_object(
             encryption=b"" if encryption_key is None else encryption_key.encoded,
             acl=upload.access.grants,
         )
-        return with_content(record, staged.as_content(ref))
+        return with_first_blob(record, ref, staged.saved_bytes, staged.compression)
 
     def publish(record: ObjectRecord, value: bytes, stored: StoredBlob) -> Awaitable[ObjectRecord]:
         return context.metadata.commits.commit(

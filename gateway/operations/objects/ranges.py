@@ -15,7 +15,7 @@ from gateway.domain.storage.frames import FrameLayout
 from gateway.domain.storage.ranges import overlapping_parts
 from gateway.metadata.content import SingleBlob, content_of
 from gateway.metadata.entries import BucketEntry
-from gateway.metadata.records import ObjectRecord, PartRef
+from gateway.metadata.records import BlobCompression, ObjectRecord, PartRef
 from gateway.s3.message import ResponseStream, Throttle
 
 PARTS_IN_MEMORY_MAX = 128
@@ -30,13 +30,12 @@ def build_copy_pacer(throttle: Throttle | None, source: BucketEntry) -> PaceStre
     return (lambda stream: stream) if throttle is None else partial(throttle.pace_copy, source)
 
 
-def is_decoded_at_once(content: SingleBlob) -> bool:
+def is_decoded_at_once(size_bytes: int, compression: BlobCompression | None) -> bool:
     """Return whether an object's small blob may be decoded as a whole, outside the read budget.
 
     A small blob can hold a large object if it is compressed.
     """
-    compression = content.compression
-    return compression is None or content.size_bytes <= min(
+    return compression is None or size_bytes <= min(
         compression.frame_size_bytes, INLINE_SIZE_BYTES_MAX
     )
 
@@ -51,7 +50,11 @@ async def read_range(
     if not length:
         return b""
     objects, content = context.objects, content_of(record)
-    if data_key is not None and isinstance(content, SingleBlob) and is_decoded_at_once(content):
+    if (
+        data_key is not None
+        and isinstance(content, SingleBlob)
+        and is_decoded_at_once(content.size_bytes, content.compression)
+    ):
         stored = objects.try_read_sync(content.data)
         if stored is not None:
             whole = BlobCipher(data_key, b"").decrypt_blob(stored)
