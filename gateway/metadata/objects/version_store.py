@@ -354,6 +354,6 @@ def _is_same_version(version: ObjectEntry, found: ObjectEntry | None) -> bool:
     """Return whether `found` is still the same version. Null versions all share one id."""
     if found is None or version.record.version_id:
         return found is not None
-    if version.record.delete_marker or found.record.delete_marker:
-        return found.record.commit_id == version.record.commit_id
-    return found.record.group == version.record.group
+    old, new = version.record, found.record
+    # An update changes only the commit id, and a move only the group.
+    return new.commit_id == old.commit_id or (not old.delete_marker and new.group == old.group)

@@ -60,6 +60,14 @@ def _rank(record_key: bytes) -> bytes:
     return _NOBODY if record_key.startswith(keys.APPEND_BASES) else _BUCKET
 
 
+def _uses_group(record: ObjectRecord | None, group: bytes) -> bool:
+    """An append's group has the id of its blob, which often saves following the chain."""
+    return record is not None and group in (
+        record.group,
+        *(ref.blob for ref in direct_blobs(content_of(record))),
+    )
+
+
 class ChargeFinder:
     """Computes the charges of changes. It caches what it reads, so it must not be kept for long."""
 
@@ -131,34 +139,29 @@ class ChargeFinder:
             Range(one, prefix_end(one), _REFERENCES_PER_READ, keys_only=True) for one in prefixes
         ]
         pages = await self._metastore.read(requests)
+        owners = {
+            group: owner_keys.get(group) or await self._find_owner_key(group, page.kvs)
+            for group, page in zip(groups, pages, strict=True)
+        }
+        stored = await get_all(self._metastore, sorted(set(filter(None, owners.values()))))
+        records = {kv.key: try_decode(ObjectRecord, kv) for kv in stored if kv}
         found: dict[bytes, tuple[bytes, list[bytes]]] = {}
-        owners: dict[bytes, bytes] = {}
         for group, request, page in zip(groups, requests, pages, strict=True):
+            # If no record names the first owner, that owner has never released the group.
+            if not owners[group] or _uses_group(records.get(owners[group]), group):
+                found[group] = _BUCKET, []
+                continue
             kvs = (
                 [kv async for kv in iter_keys(self._metastore, request)] if page.more else page.kvs
             )
             users = [keys.record_key_of_reference(kv.key) for kv in kvs]
-            rank = max(map(_rank, users), default=_NOBODY)
-            if rank != _BUCKET:
-                if owner_key := owner_keys.get(group) or await self._find_owner_key(group, users):
-                    owners[group] = owner_key
-                else:
-                    rank = _BUCKET  # its first owner has never released it
-            found[group] = rank, [key[2:] for key in users if key.startswith(keys.APPEND_BASES)]
-        for group, kv in zip(
-            owners, await get_all(self._metastore, list(owners.values())), strict=True
-        ):
-            owner = try_decode(ObjectRecord, kv)
-            # An append's group has the id of its blob, which saves following the chain.
-            if owner and group in (
-                owner.group,
-                *(ref.blob for ref in direct_blobs(content_of(owner))),
-            ):
-                found[group] = _BUCKET, []
+            appended = [key[2:] for key in users if key.startswith(keys.APPEND_BASES)]
+            found[group] = max(map(_rank, users), default=_NOBODY), appended
         return found
 
-    async def _find_owner_key(self, group: bytes, users: Sequence[bytes]) -> bytes:
-        queued, *used = await self._metastore.get_many([keys.garbage(group), *users[:1]])
+    async def _find_owner_key(self, group: bytes, references: Sequence[KeyValue]) -> bytes:
+        users = [keys.record_key_of_reference(kv.key) for kv in references[:1]]
+        queued, *used = await self._metastore.get_many([keys.garbage(group), *users])
         if garbage := try_decode(GarbageRecord, queued):
             return garbage.owner_key
         record = try_decode(ObjectRecord, next(iter(used), None))
@@ -218,6 +221,8 @@ class ChargeRecount:
         compares = (
             key_unchanged_condition(stored.key, stored.mod_revision),
             key_absent_condition(keys.METADATA_REBUILT),
+            # Until a re-encoding has reached all users of some data, history may seem to keep it.
+            key_absent_condition(keys.RUNNING_REENCODINGS + bucket_id),
         )
         writer = HeadWriter(
             self._metadata.transactions, bucket_id, head, found.mod_revision, compares

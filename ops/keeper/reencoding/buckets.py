@@ -48,7 +48,7 @@ _OBJECTS_AT_ONCE: Final = 8
 _ATTEMPTS_PER_OBJECT: Final = 8
 _FAILURES_SHOWN_MAX: Final = 20
 _FAMILIES: Final = (keys.OBJECTS, keys.VERSIONS, *keys.HISTORY_RECORD_PREFIXES)
-"""The order of a pass, in which records usually move."""
+"""A pass walks these side by side, so that a key's shared data is not stored twice for long."""
 
 log = logging.getLogger("ostraka.keeper.reencode")
 
@@ -127,11 +127,19 @@ class _Step:
     async def run(self) -> ReencodingRun:
         clock, before = self._context.clock, self._run
         within = self._entry.bucket_id + keys.escape(before.prefix.encode())
-        start = before.position or _FAMILIES[0] + within
-        page = await self._context.metadata.metastore.range(
-            Range(start, prefix_end(start[:2] + within), PAGE_RECORDS)
+        start = before.position or within
+        pages = await self._context.metadata.metastore.read(
+            [
+                Range(family + start, prefix_end(family + within), PAGE_RECORDS)
+                for family in _FAMILIES
+            ]
         )
-        waiting, until = deque(page.kvs), clock.monotonic() + _STEP_SECONDS
+        end = min((page.next_key[2:] for page in pages if page.next_key), default=b"")
+        kvs = [kv for page in pages for kv in page.kvs if not end or kv.key[2:] < end]
+        waiting, until = (
+            deque(sorted(kvs, key=lambda kv: kv.key[2:])),
+            clock.monotonic() + _STEP_SECONDS,
+        )
 
         def take() -> Iterator[KeyValue]:
             while waiting and clock.monotonic() < until:
@@ -139,7 +147,7 @@ class _Step:
 
         try:
             await run_concurrently(self._visit, take(), _OBJECTS_AT_ONCE)
-            await self._visit_moved_records(within, page.revision)
+            await self._visit_moved_records(within, pages[0].revision)
         except NotEnoughDrives as error:
             note_failure(error)
             return replace(
@@ -149,14 +157,8 @@ class _Step:
                 failed=before.failed,
                 failures=before.failures,
             )
-        following = _FAMILIES[_FAMILIES.index(start[:2]) + 1 :]
-        if position := waiting[0].key if waiting else page.next_key:
-            return replace(self._run, position=position)
-        return (
-            replace(self._run, position=following[0] + within)
-            if following
-            else after_pass(self._run)
-        )
+        position = waiting[0].key[2:] if waiting else end
+        return replace(self._run, position=position) if position else after_pass(self._run)
 
     async def _visit_moved_records(self, within: bytes, until: int) -> None:
         """Check what was renamed, copied or restored since the last step, which a pass could miss.
@@ -239,7 +241,7 @@ class _Step:
                     self._ask_for_another_pass()
                     return False
                 require_readable(found := now)
-        raise _KeepsChanging("it changes faster than it can be copied")
+        raise _KeepsChanging("it changes faster than it can be copied: pause its writer")
 
     def _ask_for_another_pass(self) -> None:
         self._run = replace(self._run, changed=self._run.changed + 1)

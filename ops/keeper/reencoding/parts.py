@@ -65,7 +65,7 @@ class PartConverter(PartCopier):
         self._has_key = envelope is None or envelope.kind != EncryptionKind.SSE_C.value
         self._data_key: bytes | None = None
         self._compresses = context.may_compress(bucket, is_encrypted=envelope is not None)
-        self.target += b"/compressed" if self._compresses else b"/plain"
+        self.target += b"/compressed" if self._compresses else b""
 
     async def count_parts_to_keep(self, parts: tuple[PartRef, ...]) -> int:
         for count, part in enumerate(parts):

@@ -141,7 +141,7 @@ class Bucket:
 
     async def settle(self):
         for _ in range(200):
-            for _ in range(2):
+            for _ in range(3):
                 self.clock.seconds += 100
                 while await self.history.work():
                     pass
@@ -341,7 +341,7 @@ async def test_old_data_stays_until_the_drives_hold_the_new_record(bucket):
 
 async def test_writes_are_put_back_after_a_move_that_the_metadata_has_lost(bucket):
     await bucket.set(versioning="Enabled", scheme=NEW)
-    for key, size in (("plain", 2000), ("log", 90_000), ("log", 2000)):
+    for key, size in (("plain", 2000), ("kept", 2000), ("log", 90_000), ("log", 2000)):
         await bucket.append(key, size)
     await bucket.service.call("DeleteObject", "DELETE", "plain")
     await bucket.set(scheme=None)
@@ -398,3 +398,17 @@ async def test_old_data_is_collected_once_the_record_at_its_key_is_readable_agai
         await bucket.memory.txn(Txn((), (Put(entry.record_key, value),)))
         await bucket.settle()
         assert len(bucket.stored()) == blobs
+
+
+async def test_a_running_move_neither_doubles_the_space_nor_charges_history(bucket, monkeypatch):
+    monkeypatch.setattr("ops.keeper.reencoding.buckets.PAGE_RECORDS", 3)
+    for key in "abcdefgh":
+        await bucket.append(key)
+        await bucket.tag(key)
+    await bucket.settle()
+    await bucket.set(scheme=NEW)
+    await start_reencoding(bucket.clients, "bucket", "", is_dry_run=False)
+    while await bucket.job.work():
+        await bucket.recount()
+        assert await bucket.charged() == 0
+        assert len(bucket.stored()) <= 9
