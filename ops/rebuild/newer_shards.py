@@ -392,7 +392,7 @@ async def _repeat_move(
     done = await clients.metastore.txn(
         Txn(compares, (*writes, *_build_repair_marks(clients, content.data)))
     )
-    return "" if done.succeeded else "the object has changed meanwhile: repeat this"
+    return "" if done.succeeded else "the object has changed in the meantime: repeat this"
 
 
 async def _plan_lost_append(

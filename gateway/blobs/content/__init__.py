@@ -1,1 +1,1 @@
-"""What blobs contain: compressed data, encrypted data and part tables."""
+"""Compresses and encrypts the contents of blobs, and encodes part tables."""

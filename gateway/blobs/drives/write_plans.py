@@ -41,7 +41,7 @@ class WritePlans:
         self._writable_counts: Counter[str] = Counter()
         """The number of writable drives that get new shards, by drive class and in total under ""."""
         self._eligible_counts: Counter[str] = Counter()
-        """The same numbers, if no drive were offline or full."""
+        """The number of drives that get new shards, including those that are offline or full."""
         self._uses_drive_classes = False
         self._once_listed: set[Scheme] = set()
         """The schemes that any map has listed since the upgrade was finished."""

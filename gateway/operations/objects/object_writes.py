@@ -1,4 +1,4 @@
-"""What the operations that write an object share: its attributes, its commit and the response."""
+"""The inputs, commit and response that are common to the operations that write an object."""
 
 from collections.abc import Awaitable
 from typing import Final

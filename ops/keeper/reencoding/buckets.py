@@ -177,7 +177,7 @@ class _Step:
                         if self._run.changed:
                             break
             except RevisionCompacted:
-                self._ask_for_another_pass()
+                self._request_another_pass()
         self._run = replace(self._run, revision=until, checked=run.checked)
 
     async def _visit(self, kv: KeyValue) -> None:
@@ -223,7 +223,7 @@ class _Step:
                 and not self._run.is_dry_run
                 and not await reencoder.relabel(found, wanted, self._compares)
             ):
-                self._ask_for_another_pass()
+                self._request_another_pass()
             return False
         if self._run.is_dry_run:
             return True
@@ -238,12 +238,12 @@ class _Step:
                 (kv,) = await context.metadata.metastore.get_many([found.record_key])
                 now = None if kv is None else decode_past_object(kv)
                 if now is None or now == found or not _is_stored_alike(now.record, first):
-                    self._ask_for_another_pass()
+                    self._request_another_pass()
                     return False
                 require_readable(found := now)
         raise _KeepsChanging("it changes faster than it can be copied: pause its writer")
 
-    def _ask_for_another_pass(self) -> None:
+    def _request_another_pass(self) -> None:
         self._run = replace(self._run, changed=self._run.changed + 1)
 
 

@@ -84,7 +84,7 @@ class Bucket:
         return self.store.admin("bucket", *command.split(), self.name, *arguments)
 
     def report(self, rule: str, violation: str) -> None:
-        """Fail for a broken rule. Callers leave the bucket in a state in which a run could go on."""
+        """Fail for a broken rule. Callers leave the bucket in a state in which a run can continue."""
         raise AssertionError(f"{rule}: {violation}")
 
     def await_rule(self, rule: str, find_violation: Callable[[], str | None]) -> None:
