@@ -81,7 +81,8 @@ def test_a_snapshot_survives_lost_drives_and_a_metadata_rebuild(tmp_path: Path) 
             )
 
         eventually(has_settled, 60)
-        retained = {"records": len(kept), "size_bytes": sum(map(len, kept))}
+        retained = {"records": len(kept), "size_bytes": sum(map(len, kept)) - len(before["copy"])}
+        eventually(lambda: store.admin("bucket", "show", "plain")["retained"] == retained, 60)
         shown = store.admin("bucket", "show", "plain")
         assert (shown["retained"], shown["held"]["size_bytes"]) == (retained, 0)
         assert store.admin("bucket", "list")[0]["retained"] == retained

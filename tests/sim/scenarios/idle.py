@@ -6,6 +6,7 @@ from contextlib import ExitStack
 from typing import Any
 from unittest import mock
 
+from gateway.blobs.drives.health import AVOID_SLOW_DRIVE_SECONDS
 from gateway.metadata import keys
 from ops.keeper.framework import runner
 from placement.ids import Partition, Slot
@@ -76,7 +77,9 @@ async def work_arrives_while_jobs_sleep(context: ScenarioContext) -> None:
             await _require_wake_up(context, queue, key, 5.0)
         await context.sleep(1.5 * FALL_ASLEEP_SECONDS)  # nodes' watches are renewed every minute
         await context.corrupt(ref, 0)
-        await client.get("k0")
+        for _ in range(3):  # a hedged read can finish before the damaged shard arrives
+            await client.get("k0")
+            await context.sleep(AVOID_SLOW_DRIVE_SECONDS + 2)
         await context.wait_until(
             "the shard is rebuilt", lambda: 0 in context.drives_of(ref.blob), 3
         )
