@@ -64,6 +64,8 @@ def check_history_size(bucket: Bucket) -> None:
     used = _list_used_blobs(bucket)
 
     def find_violation() -> str | None:
+        if read_records(bucket.store, keys.PENDING_CHANGES):
+            return "some changes have not been counted"
         reported = (bucket.admin("show")["retained"] or {}).get("size_bytes", 0)
         kept = _measure_history(bucket, used)
         if abs(reported - kept) <= 0.01 * kept + 16_384:  # checksums, padding and encryption
