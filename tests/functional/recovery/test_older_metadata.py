@@ -1,6 +1,7 @@
 """A store whose metadata is damaged or older than its drives."""
 
 import asyncio
+import contextlib
 import shutil
 import sqlite3
 from collections.abc import Iterator
@@ -219,3 +220,25 @@ def test_store_is_recovered_from_its_drives_alone(tmp_path: Path) -> None:
         assert s3.get_object(Bucket="bucket", Key="a")["Body"].read() == b"a" * 999
     finally:
         store.kill()
+
+
+def test_store_starts_although_its_oldest_changes_are_damaged(store: StoreProcess) -> None:
+    s3 = store.client()
+    s3.create_bucket(Bucket="bucket")
+    for number in range(30):
+        s3.put_object(Bucket="bucket", Key=f"{number:0500}", Body=b"kept")
+    store.stop()
+    path = store.directory / "metadata" / "metadata.sqlite"
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        offset, size = database.execute(
+            "SELECT pgoffset, pgsize FROM dbstat"
+            " WHERE name = 'changes' AND pagetype = 'leaf' ORDER BY path"
+        ).fetchone()
+    with path.open("r+b") as file:
+        file.seek(offset)
+        file.write(b"x" * size)
+
+    s3 = store.start().client()
+
+    for number in range(30):
+        assert s3.get_object(Bucket="bucket", Key=f"{number:0500}")["Body"].read() == b"kept"
