@@ -38,6 +38,8 @@ async def enable_stored_format(clients: Clients, stored_format: int, title: str)
 async def require_format_support(clients: Clients, stored_format: int, title: str) -> None:
     """Raise AdminError if `enable_stored_format` would be rejected. This changes nothing."""
     if clients.topology.map.stored_format < stored_format:
+        await clients.topology.refresh()  # another process may just have raised the format
+    if clients.topology.map.stored_format < stored_format:
         await require_feature(clients, _FEATURE_BY_FORMAT[stored_format], title)
 
 

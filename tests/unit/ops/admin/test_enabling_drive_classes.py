@@ -94,3 +94,15 @@ async def test_a_dead_machine_stops_blocking_once_its_drives_are_removed() -> No
                 await feature_support.require_feature(clients, Feature.EXTENDED_OBJECTS, "appends")
         topology.map = replace(in_use, drives=tuple(living))
         await feature_support.require_feature(clients, Feature.EXTENDED_OBJECTS, "appends")
+
+
+async def test_a_format_that_another_process_has_just_raised_needs_no_check() -> None:
+    topology = SimpleNamespace(map=plain_map("hhh", Scheme(2, 1)))
+
+    async def refresh() -> None:
+        topology.map = replace(topology.map, stored_format=6)
+
+    topology.refresh = refresh
+    with mock.patch.object(feature_support, "require_feature") as check:
+        await feature_support.require_format_support(mock.Mock(topology=topology), 6, "appends")
+    check.assert_not_called()
