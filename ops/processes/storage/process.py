@@ -43,6 +43,7 @@ from placement.ids import BlobId, Slot
 from placement.metastore.interface import Metastore, Put
 from placement.metastore.rpc_handlers import serve_metastore
 from placement.metastore.sqlite.commit_log import TermId
+from placement.metastore.sqlite.damage import has_damage_marker
 from placement.metastore.sqlite.store import SqliteMetastore
 from placement.metastore.writes import write_all
 from placement.rpc.server import RpcServer
@@ -62,10 +63,24 @@ from storage_node.rpc.server import build_node_rpc_handlers
 log = logging.getLogger("ostraka.storage")
 
 
+class _DamageFoundDuringStart(OperationFailed):
+    """The metadata file opened, but a later step of the start found it damaged."""
+
+
 async def run_storage(
     settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
     """Open the metadata and the drives, and serve them until `stop` is set."""
+    try:
+        await _open_and_serve(settings, stop, ready)
+    except _DamageFoundDuringStart as error:
+        log.warning("opening the metadata again, which rebuilds it: %s", error)
+        await _open_and_serve(settings, stop, ready)
+
+
+async def _open_and_serve(
+    settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
+) -> None:
     clock, randomness = SystemClock(), SystemRandomness()
     listed, removed = read_drive_list(settings)
     directory = Path(settings.directory)
@@ -123,8 +138,13 @@ async def run_storage(
             await drives.close()
             await owner.close()  # the drives must still be open for its last log records
             await node.close()
+    except (OperationFailed, MetastoreUnavailable) as error:
+        if has_damage_marker(str(directory / "metadata" / "metadata.sqlite")):
+            raise _DamageFoundDuringStart(str(error)) from error
+        raise
     finally:
         await owner.close()
+        survey.files.release()
     if not stop.is_set():
         # the supervisor restarts this process
         raise SystemExit("the metadata store failed and must be reopened")

@@ -96,9 +96,6 @@ class ChangeHistory:
         self.needed_after: int | None = None
         """The changes after this revision do not expire by age."""
         try:
-            # The first commit reads the oldest rows. Find their damage while the file is opened,
-            # when it can still be rebuilt without a failed start.
-            connection.execute(_LAST_EXPIRED, (_TRIM_ROWS_MAX, 0, 0, 0)).fetchone()
             row = connection.execute(_SELECT_END).fetchone()
         except RowDamaged as error:
             _log.warning("%s; the history of changes is discarded", error)
