@@ -62,7 +62,6 @@ from placement.metastore.interface import (
     ReplicatedMetastore,
     Txn,
     key_absent_condition,
-    key_exists_condition,
     key_unchanged_condition,
     key_unchanged_since_read_condition,
     prefix_empty_condition,
@@ -193,11 +192,12 @@ async def claim(metastore: Metastore, group: bytes, owner_key: bytes, *, now_ms:
 
 async def claim_queued(
     metastore: Metastore, entries: Sequence[tuple[KeyValue, GarbageRecord]], *, now_ms: int
-) -> list[Txn | None]:
+) -> list[Txn | RecordError | None]:
     """Build the `claim` of each garbage entry's group, with few reads if the entries are neighbors.
 
     A claim fails if its entry has changed since the caller read it. The reads need not share a
     snapshot: a claim compares what they found, and a record that stops using a group queues it again.
+    If only a damaged record may use a group, the result for it is that record's error.
     """
     groups = [record.group for _, record in entries]
     owner_keys = sorted({key for _, record in entries for key in _owner_keys(record.owner_key)})
@@ -208,19 +208,16 @@ async def claim_queued(
         _GroupState(record.group, record.owner_key, owners, reference is not None, queued, base)
         for (queued, record), reference, base in zip(entries, references, bases, strict=True)
     )
-    return [
-        await _build_claim(metastore, one, now_ms) or _postpone_if_unknown(one) for one in states
-    ]
+    return [await _build_claim(metastore, one, now_ms) or _find_owner_damage(one) for one in states]
 
 
-def _postpone_if_unknown(state: "_GroupState") -> Txn | None:
-    """Return a claim that fails, and so is retried, if only a damaged record may use the group."""
+def _find_owner_damage(state: "_GroupState") -> RecordError | None:
     owner = state.owners.get(_owner_keys(state.owner_key)[-1])
     if owner is not None and not state.is_referenced:
         try:
             decode(ObjectRecord, owner.value)
-        except RecordError:
-            return Txn((key_absent_condition(owner.key), key_exists_condition(owner.key)))
+        except RecordError as error:
+            return error
     return None
 
 

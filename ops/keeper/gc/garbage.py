@@ -352,7 +352,8 @@ class GarbageCollector:
         await confirm_garbage_claims(self._metastore, list(won))
         claimed += won.values()
         for plan in plans:
-            if isinstance(plan, BaseException):
+            # An entry with a damaged owner waits for the scan, which repairs or reports that record.
+            if isinstance(plan, BaseException) and not isinstance(plan, RecordError):
                 raise plan
 
     async def _plan_claims(

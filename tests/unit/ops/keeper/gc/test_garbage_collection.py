@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from unittest.mock import AsyncMock
 
+import msgspec
 import pytest
 
 from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
-from gateway.metadata.records import BlobRef, GarbageRecord, encode
+from gateway.metadata.records import BlobRef, GarbageRecord, decode, encode
 from ops.keeper.gc import garbage
 from ops.keeper.gc.garbage import (
     DRIVE_WAIT_SECONDS,
@@ -22,7 +23,7 @@ from placement.cluster_map import DriveState, MapDrive
 from placement.errors import PeerUnavailable
 from placement.hashing import Placement
 from placement.ids import BlobId, DriveId
-from placement.metastore.interface import Put, Range, RangeResult, Txn, prefix_end
+from placement.metastore.interface import DeleteRange, Put, Range, RangeResult, Txn, prefix_end
 from placement.metastore.pages import has_keys
 from storage_node.interface import ShardHolder, ShardId, ShardOutcome
 from tests.support.doubles.memory_node import MemoryNode
@@ -362,3 +363,18 @@ async def test_group_that_is_queued_again_during_a_step_gets_a_new_grace_period(
     assert cluster.blobs() == {again.blob, used.blob}
     await cluster.run_for(GRACE_SECONDS)
     assert cluster.blobs() == {used.blob}
+
+
+async def test_an_entry_waits_while_the_record_of_its_owner_is_damaged() -> None:
+    cluster = Cluster()
+    waiting, _ = await cluster.add_garbage(2)
+    key, owner_key = keys.garbage(waiting.blob), keys.OBJECTS + b"12345678damaged"
+    (queued,) = await cluster.memory.get_many([key])
+    entry = msgspec.structs.replace(decode(GarbageRecord, queued.value), owner_key=owner_key)
+    await cluster.memory.txn(Txn((), (Put(key, encode(entry)), Put(owner_key, b"\x01\xc1"))))
+    await cluster.run_for(0, *[RETENTION_SECONDS] * 4)
+    assert cluster.blobs() == {waiting.blob}
+
+    await cluster.memory.txn(Txn((), (DeleteRange(owner_key),)))
+    await cluster.run_for(GRACE_SECONDS)
+    assert cluster.blobs() == set()
