@@ -1,6 +1,7 @@
-"""Reads ranges and lists of keys that are too large for one request."""
+"""Reads ranges, lists of keys and recent writes that are too large for one request."""
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from contextlib import aclosing
 
 import msgspec
 
@@ -12,6 +13,7 @@ from placement.metastore.interface import (
     RangeResult,
     prefix_end,
 )
+from placement.metastore.transactions import EVERYTHING_AFTER
 from placement.runtime.progress import note_progress
 
 
@@ -85,3 +87,19 @@ async def list_key_groups_with_prefix(
         if not page.more:
             return list(groups)
         start = prefix_end(group_of(page.kvs[-1].key))
+
+
+async def iter_writes(metastore: Metastore, after: int, until: int) -> AsyncGenerator[KeyValue]:
+    """Yield what was written after revision `after`, at least up to `until`. Raises RevisionCompacted."""
+    if after >= until:
+        return
+    # A watch of all keys is sure to report the revision `until`.
+    batches = metastore.watch(b"\0", EVERYTHING_AFTER, start_revision=after + 1)
+    async with aclosing(batches):  # type: ignore[type-var]
+        async for batch in batches:
+            for event in batch.events:
+                if not event.deleted:
+                    yield event.kv
+            if batch.revision >= until:
+                return
+            note_progress()

@@ -27,7 +27,6 @@ from ops.keeper.batches import run_concurrently
 from ops.keeper.reencoding.parts import PartConverter
 from ops.keeper.reencoding.runs import DONE, INCOMPLETE, ReencodingRun, bucket_id_of, save_run
 from ops.keeper.reencoding.scheme_change import ObjectReencoder
-from ops.keeper.repair.catch_up.changed_blobs import iter_writes
 from ops.keeper.tolerant_reads import iter_readable, try_decode
 from placement.errors import RevisionCompacted
 from placement.metastore.interface import (
@@ -37,6 +36,7 @@ from placement.metastore.interface import (
     key_unchanged_condition,
     prefix_end,
 )
+from placement.metastore.pages import iter_writes
 from placement.metastore.writes import write_if_unchanged
 from placement.runtime.progress import note_failure, note_progress
 

@@ -11,8 +11,7 @@ from ops.keeper.repair.catch_up.records import ChangedBlob
 from ops.keeper.repair.shard_scan import blobs_of
 from ops.keeper.tolerant_reads import try_decode
 from placement.metastore.interface import KeyValue, Metastore
-from placement.metastore.transactions import EVERYTHING_AFTER
-from placement.runtime.progress import note_progress
+from placement.metastore.pages import iter_writes
 
 
 class BlobsUnknown(Exception):
@@ -30,22 +29,6 @@ async def iter_changed_blobs(
         async for kv in writes:
             for blob in await _blobs_of_change(metastore, objects, kv):
                 yield blob
-
-
-async def iter_writes(metastore: Metastore, after: int, until: int) -> AsyncGenerator[KeyValue]:
-    """Yield what was written after revision `after`, at least up to `until`. Raises RevisionCompacted."""
-    if after >= until:
-        return
-    # A watch of all keys is sure to report the revision `until`.
-    batches = metastore.watch(b"\0", EVERYTHING_AFTER, start_revision=after + 1)
-    async with aclosing(batches):  # type: ignore[type-var]
-        async for batch in batches:
-            for event in batch.events:
-                if not event.deleted:
-                    yield event.kv
-            if batch.revision >= until:
-                return
-            note_progress()
 
 
 async def _blobs_of_change(
