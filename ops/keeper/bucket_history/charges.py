@@ -148,7 +148,8 @@ class ChargeFinder:
         found: dict[bytes, tuple[bytes, list[bytes]]] = {}
         for group, request, page in zip(groups, requests, pages, strict=True):
             # If no record names the first owner, that owner has never released the group.
-            if not owners[group] or _uses_group(records.get(owners[group]), group):
+            is_owned = not owners[group] or _uses_group(records.get(owners[group]), group)
+            if is_owned or (page.more and await self._is_referenced_by_bucket(group)):
                 found[group] = _BUCKET, []
                 continue
             kvs = (
@@ -158,6 +159,12 @@ class ChargeFinder:
             appended = [key[2:] for key in users if key.startswith(keys.APPEND_BASES)]
             found[group] = max(map(_rank, users), default=_NOBODY), appended
         return found
+
+    async def _is_referenced_by_bucket(self, group: bytes) -> bool:
+        """Look for a copy or a version, without reading the group's many references from history."""
+        prefixes = [keys.group_reference_key(group, one) for one in (keys.OBJECTS, keys.VERSIONS)]
+        ranges = [Range(one, prefix_end(one), 1, keys_only=True) for one in prefixes]
+        return any(page.kvs for page in await self._metastore.read(ranges))
 
     async def _find_owner_key(self, group: bytes, references: Sequence[KeyValue]) -> bytes:
         users = [keys.record_key_of_reference(kv.key) for kv in references[:1]]

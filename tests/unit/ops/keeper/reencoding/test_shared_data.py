@@ -236,6 +236,19 @@ async def test_history_is_charged_when_the_bucket_stops_using_the_data(bucket):
     assert await bucket.charged() == size_of(bucket.stored().values()) == 50_000
 
 
+async def test_charging_a_copy_does_not_read_all_its_earlier_changes(bucket, monkeypatch):
+    monkeypatch.setattr("ops.keeper.bucket_history.charges._REFERENCES_PER_READ", 3)
+    monkeypatch.setattr(
+        "ops.keeper.bucket_history.charges.iter_keys", lambda *_: pytest.fail("read them all")
+    )
+    await bucket.append("source")
+    await bucket.copy("source", "copy")
+    await bucket.service.call("DeleteObject", "DELETE", "source")
+    for _ in range(5):
+        await bucket.tag("copy")
+    assert await bucket.charged() == 0
+
+
 def before_each_copy(monkeypatch, action):
     stage = PartCopier.stage
 
