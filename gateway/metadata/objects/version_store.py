@@ -355,5 +355,7 @@ def _is_same_version(version: ObjectEntry, found: ObjectEntry | None) -> bool:
     if found is None or version.record.version_id:
         return found is not None
     old, new = version.record, found.record
-    # An update changes only the commit id, and a move only the group.
-    return new.commit_id == old.commit_id or (not old.delete_marker and new.group == old.group)
+    if old.delete_marker:
+        return new.commit_id == old.commit_id
+    # An update changes the commit id, and a move the group.
+    return new.group == old.group or (new.modified_ms, new.etag) == (old.modified_ms, old.etag)

@@ -151,6 +151,7 @@ def _compare_with_past(context: KeyRewindState) -> RestoreAction:
     # A new version cannot have the old time, so an earlier rewind's copy is as close as it gets.
     is_copy = (
         bool(current.record.version_id)
+        and wanted.group == current.record.group  # different data can have the same MD5
         and has_same_content(wanted, current.record)
         and wanted.storage_class == current.record.storage_class
     )
