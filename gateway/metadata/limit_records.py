@@ -90,3 +90,7 @@ class HistoryLimitRecord(Record, frozen=True, kw_only=True):
     accounts: tuple[str, ...]
     changes_max: int = 0
     """The default limit on changes that the keeper has derived, or 0 if it has not."""
+    changes_min: int = 0
+    """The least `changes_max`, in a store whose history began under an earlier release's limit."""
+    allowances: tuple[tuple[str, int], ...] = ()
+    """The higher limits of the accounts that a fall of `changes_max` would have stopped."""

@@ -7,10 +7,12 @@ hostile client could otherwise push out the state before its own changes.
 import heapq
 import logging
 import math
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
+
+from msgspec.structs import replace
 
 from gateway.metadata import keys
 from gateway.metadata.history_format.history_keys import head_key
@@ -48,6 +50,8 @@ MEASURE_INTERVAL_SECONDS = 5.0
 _PAUSE_TO_WORK_RATIO: Final = 20
 """The minimum pause between two measurements, as a multiple of one measurement's duration."""
 _ROOM_PAUSE_RATIO: Final = 10
+_GROWTH_MEASUREMENTS: Final = 12
+"""The number of measurements, about a minute, over which accounts' growth is compared."""
 _BUCKETS_PER_READ: Final = 100
 
 log = logging.getLogger("ostraka.keeper.history")
@@ -125,6 +129,7 @@ class AccountLimits:
         self._measure_room = measure_room
         self._room_due_at = -math.inf
         self._raise_at = math.inf
+        self._recent_changes = deque[dict[str, int]](maxlen=_GROWTH_MEASUREMENTS)
         self._sampled_step: int | None = None
         self._growths: dict[str, tuple[Growth, Growth]] = {}
         """The growth of each sampled account's changes and bytes."""
@@ -143,14 +148,21 @@ class AccountLimits:
             MEASURE_INTERVAL_SECONDS, _PAUSE_TO_WORK_RATIO * (self._clock.monotonic() - began)
         )
         published = await _read_published(metastore)
-        largest = max((usage.changes.total for usage in usages.values()), default=0)
-        settings, derived = quotas.settings, published.changes_max
+        settings, derived = quotas.settings, published
         if usages or settings.default_keep_seconds:
-            derived = await self._derive_limit(derived, largest)
-        changes_max = settings.history_max_changes or derived or limit_rules.FALLBACK_CHANGES_MAX
+            derived = await self._derive_limits(published, usages)
+        allowances, usual = (
+            dict(derived.allowances),
+            derived.changes_max or limit_rules.FALLBACK_CHANGES_MAX,
+        )
+        changes_max = {
+            one: settings.history_max_changes or allowances.get(one, usual) for one in usages
+        }
         bytes_max = settings.history_max_bytes or await _read_default_bytes_max(metastore)
         shares = {
-            account: max(usage.changes.total / changes_max, usage.size_bytes.total / bytes_max)
+            account: max(
+                usage.changes.total / changes_max[account], usage.size_bytes.total / bytes_max
+            )
             for account, usage in usages.items()
         }
         self.percents = {
@@ -161,21 +173,29 @@ class AccountLimits:
         full = {account for account, share in shares.items() if share >= 1}
         for account in sorted(full - quotas.accounts_at_history_limit):
             log.warning("the history of account %s is at its limit: writes are rejected", account)
-        record = HistoryLimitRecord(accounts=tuple(sorted(full)), changes_max=derived)
+        record = replace(derived, accounts=tuple(sorted(full)))
         if record != published or full != quotas.accounts_at_history_limit:
             await self._write(Put(keys.HISTORY_LIMIT, encode(record)))
         sampled = {one: usages[one] for one, share in shares.items() if share >= _SAMPLED_SHARE_MIN}
         await self._sample_trends(sampled)
         self._forecast({one: sampled[one] for one in sampled.keys() - full}, changes_max, bytes_max)
 
-    async def _derive_limit(self, old: int, largest: int) -> int:
-        """Return the default limit on changes. It falls at once, but rises only after a wait."""
+    async def _derive_limits(
+        self, old: HistoryLimitRecord, usages: Mapping[str, _Usage]
+    ) -> HistoryLimitRecord:
+        """Return the default limits on changes. They fall at once, but rise only after a wait."""
         if (now := self._clock.monotonic()) < self._room_due_at:
             return old
         room = await self._measure_room()  # slow while a member of etcd does not respond
         self._room_due_at = now + _ROOM_PAUSE_RATIO * (self._clock.monotonic() - now)
-        new = old if room is None else limit_rules.adjust_limit(old, room, largest)
-        if 0 < old < new and now < self._raise_at:
+        changes = {account: usage.changes.total for account, usage in usages.items()}
+        self._recent_changes.append(changes)
+        new = (
+            old
+            if room is None
+            else limit_rules.adjust_limits(old, room, changes, self._recent_changes[0])
+        )
+        if 0 < old.changes_max < new.changes_max and now < self._raise_at:
             self._raise_at = min(self._raise_at, now + limit_rules.RAISE_AFTER_SECONDS)
             return old
         self._raise_at = math.inf
@@ -208,12 +228,14 @@ class AccountLimits:
             await self._write(DeleteRange(key))
         self._sampled_step = step
 
-    def _forecast(self, usages: Mapping[str, _Usage], changes_max: int, bytes_max: float) -> None:
+    def _forecast(
+        self, usages: Mapping[str, _Usage], changes_max: Mapping[str, int], bytes_max: float
+    ) -> None:
         forecasts = []
         for account in usages.keys() & self._growths.keys():
             usage, (changes, size) = usages[account], self._growths[account]
             seconds, limit = min(
-                (changes.seconds_until(changes_max, usage.changes.total), "changes"),
+                (changes.seconds_until(changes_max[account], usage.changes.total), "changes"),
                 (size.seconds_until(bytes_max, usage.size_bytes.total), "bytes"),
             )
             if seconds <= _WARNING_SECONDS:

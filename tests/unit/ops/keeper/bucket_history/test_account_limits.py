@@ -7,9 +7,10 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.history_format.history_keys import head_key
 from gateway.metadata.history_format.history_records import HistoryHead
+from gateway.metadata.limit_records import HistoryLimitRecord
 from gateway.metadata.records import encode
 from ops.keeper.bucket_history.account_limits import AccountLimits, read_change_limit
-from ops.keeper.bucket_history.limit_rules import adjust_limit, changes_that_fit
+from ops.keeper.bucket_history.limit_rules import adjust_limits, changes_that_fit
 from ops.store.metadata_room import MetadataRoom
 from ops.trends.history import HistoryTrend, estimate_growth
 from ops.trends.sizes import STEP_SECONDS
@@ -53,7 +54,7 @@ class Account(DefaultStore):
     [
         (MetadataRoom("disk", 100 * GB), 92),
         (MetadataRoom("disk", 6 * GB), 8),
-        (MetadataRoom("etcd", write_limit_bytes(8 << 30)), 11),
+        (MetadataRoom("etcd", write_limit_bytes(8 << 30)), 9),
         (MetadataRoom("postgresql"), 83),
     ],
 )
@@ -65,14 +66,37 @@ def test_the_write_rate_that_a_week_of_history_allows(room, per_second):
 @pytest.mark.parametrize("free", [2 * GB, 20 * GB])
 @pytest.mark.parametrize(("accounts", "change_bytes"), [(1, 300), (1, 900), (1, 9000), (3, 900)])
 def test_floods_stop_before_the_metadata_is_full(store, free, accounts, change_bytes):
-    limit = largest = 0
-    for _ in range(accounts):
-        changes = 0
-        while changes < (limit := adjust_limit(limit, MetadataRoom(store, free), largest)):
-            changes, free = changes + 1000, free - 1000 * change_bytes
-            largest = max(largest, changes)
-            assert free > 0
-        assert changes > 10_000
+    limits, changes = first_limits(MetadataRoom(store, free)), {}
+    for account in map(str, range(accounts)):
+        limits, free = flood(limits, MetadataRoom(store, free), changes, account, change_bytes)
+        assert changes[account] > 10_000
+
+
+@pytest.mark.parametrize("store", ["disk", "etcd"])
+def test_a_flood_of_large_changes_stops_only_its_own_account(store):
+    changes = {"app": 2_000_000}
+    limits = first_limits(MetadataRoom(store, 8 * GB))
+    limits, free = flood(limits, MetadataRoom(store, 5 * GB), changes, "flood", 6600)
+    assert limits.changes_max < changes["app"]
+    assert limits.allowances == (("app", 2_500_000),)
+    expired = {"app": 1000, "flood": changes["flood"]}
+    assert not adjust_limits(limits, MetadataRoom(store, free), expired, changes).allowances
+
+
+def first_limits(room):
+    return adjust_limits(HistoryLimitRecord(accounts=()), room, {}, {})
+
+
+def flood(limits, room, changes, account, change_bytes):
+    """Add to an account's changes until its limit. Return the limits and the free space."""
+    free, changes[account] = room.free_bytes, 0
+    while changes[account] < dict(limits.allowances).get(account, limits.changes_max):
+        earlier = dict(changes)
+        changes[account] += 1000
+        free -= 1000 * change_bytes
+        assert free > 0
+        limits = adjust_limits(limits, MetadataRoom(room.store, free), changes, earlier)
+    return limits, free
 
 
 @in_event_loop
@@ -91,12 +115,23 @@ async def test_the_limit_ignores_noise_brief_room_and_failed_measurements():
 
 
 @in_event_loop
-async def test_an_upgrade_keeps_the_former_limit_while_an_account_needs_it():
+async def test_an_upgraded_store_keeps_at_least_its_former_limit():
     account = await Account().prepare()
     account.room = MetadataRoom("etcd", 450_000_000)
-    assert await account.measure(4_000_000) == (5_000_000, False)
-    assert await account.measure(500_000) == (800_000, False)
-    assert await account.measure(4_000_000) == (800_000, True)
+    for changes in (7000, 0, 4_999_999):
+        assert await account.measure(changes) == (5_000_000, False)
+        account.restart_keeper()
+
+
+@in_event_loop
+async def test_an_account_keeps_a_margin_when_something_else_takes_the_room():
+    account = await Account().prepare()
+    account.room = MetadataRoom("disk", 100 * GB)
+    await account.measure()
+    account.room = MetadataRoom("disk", 90_000_000)
+    for changes, is_rejected in [(800_000, False), (999_999, False), (1_000_000, True)]:
+        account.restart_keeper()
+        assert await account.measure(changes) == (400_000, is_rejected)
 
 
 @in_event_loop
