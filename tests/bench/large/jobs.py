@@ -31,6 +31,10 @@ _COUNT = "ops.keeper.repair.tolerance_counts"
 _SWEEP = "ops.keeper.gc.sweep"
 CHANGES = 5000
 """The work for the jobs that follow changes, and never read all records."""
+UNPACED_METADATA_READS = {
+    "placement.metastore.sqlite.check.CHECK_TIME_SHARE": 0.9,
+    "placement.runtime.background_throttle.PAUSE_FACTOR": 0.0,
+}
 LONG_AGO = "2020-01-01T00:00:00Z"
 
 

@@ -90,6 +90,7 @@ def compare(name: str, stores: dict[str, Store], workload: Workload, result: Ste
 
 def run_on_large(name: str, store: Store, result: StepResult) -> None:
     store.report(name)
+    store.usual_constants = jobs.UNPACED_METADATA_READS if name in JOBS else {}
     prepare(store)
     with usage.peak_memory(store) as result.peak_mib["large"]:
         for figure in LARGE_ONLY[name](store):

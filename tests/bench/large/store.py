@@ -67,6 +67,7 @@ class Store(ABC):
         self.spare_drive = directory / "spare-drive"
         self.members: dict[str, Member] = {}
         self.environment: dict[str, str] = {}
+        self.usual_constants: Mapping[str, float] = {}
         self.timeout_seconds = 600 + size / 100
         self._state_file = directory / "state.json"
         self.state = KeptState()
@@ -92,9 +93,10 @@ class Store(ABC):
         environment: Mapping[str, str] | None = None,
     ) -> Iterator[None]:
         """Apply the settings to the processes that the block starts, and stop all at its end."""
-        for name in constants or {}:
+        changed = {**QUICK_HANDOVER, **self.usual_constants, **(constants or {})}
+        for name in changed:
             pkgutil.resolve_name(name)  # raises if the constant was renamed
-        overrides = {launcher.CONSTANTS: json.dumps({**QUICK_HANDOVER, **(constants or {})})}
+        overrides = {launcher.CONSTANTS: json.dumps(changed)}
         self.environment = {**SLOWEST_SCRUB, **overrides, **(environment or {})}
         try:
             yield
