@@ -182,5 +182,5 @@ class ClusterStore(Store):
         }
 
     def start_admin(self, *words: str | Path) -> Member:
-        needs_url = words[:2] == ("backup", "create")
+        needs_url = words[0] != "rebuild" and words[1] not in ("restore", "adopt")
         return super().start_admin(*words, *(("--url", self.admin_url) if needs_url else ()))
