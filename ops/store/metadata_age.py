@@ -183,6 +183,10 @@ async def supersede_incarnations(metastore: Metastore, seen: int) -> int:
 
 
 def _build_deletion_hold_record(current: MetadataState) -> MetadataRebuiltRecord:
+    held = current.rebuilt
+    diverged_ms = held.complete_until_ms if held else None
+    if held and held.running and not current.as_of_ms:
+        diverged_ms = held.diverged_ms  # an empty store has no time yet, and so has not diverged
     return MetadataRebuiltRecord(
         running=False,
         incarnation=current.record.incarnation,
@@ -190,7 +194,7 @@ def _build_deletion_hold_record(current: MetadataState) -> MetadataRebuiltRecord
         revision=current.mark.revision,
         as_of_ms=current.as_of_ms,
         behind=True,
-        diverged_ms=current.rebuilt.complete_until_ms if current.rebuilt else None,
+        diverged_ms=diverged_ms,
     )
 
 

@@ -1,5 +1,6 @@
 """A cluster recovers when its database is lost, or goes back to a backup."""
 
+import asyncio
 import json
 import subprocess
 from collections.abc import Iterator
@@ -9,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from ops.config.environment import SNAPSHOT_SECONDS
+from ops.store.metadata_age import read_metadata_state
 from tests.functional.postgres.postgres_recovery import RecoveringCluster
-from tests.support.cluster_clients import BUCKET, client_of
+from tests.support.cluster_clients import BUCKET, client_of, run_as_member
 from tests.support.cluster_on_postgres import SECONDS
 from tests.support.local_cluster import ClusterFailed
 from tests.support.postgres_process import PostgresCluster, postgres_programs, require_postgres
@@ -51,6 +53,8 @@ def test_lost_database_is_rebuilt_from_the_drives(cluster: RecoveringCluster) ->
     cluster.await_log("keeper", "ostraka admin rebuild cluster")
     cluster.admin(*cluster.rebuild_arguments)
     cluster.await_ready()
+    state = asyncio.run(run_as_member(cluster, lambda one: read_metadata_state(one.metastore)))
+    assert state.rebuilt.complete_until_ms > 0, "`rebuild later` would read every shard's header"
     cluster.confirm()
 
 
