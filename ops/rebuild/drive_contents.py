@@ -13,6 +13,7 @@ from gateway.metadata.snapshots import SnapshotPart, digest_of
 from ops.keeper.batches import chunks
 from ops.rebuild.drive_scan import ShardFilter, scan_drives
 from placement.buffer import Buffer
+from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import PeerUnavailable
 from placement.fragment_binding import shard_checksum_seed
 from placement.ids import BlobId, DriveId
@@ -69,10 +70,22 @@ class FoundSnapshotParts:
         return known
 
 
-async def count_shards(nodes: Mapping[str, NodeInterface]) -> int:
-    """Count the shards on all readable drives. Raises PeerUnavailable."""
+async def count_shards(
+    nodes: Mapping[str, NodeInterface], cluster_map: ClusterMap, report_gap: Callable[[str], None]
+) -> int:
+    """Count the shards on all readable drives. Raises PeerUnavailable.
+
+    `report_gap` gets a message if the other drives could hold all shards of an object.
+    """
     reports = [report for node in nodes.values() for report in await node.reports()]
-    return sum(report.shards for report in reports if report.condition not in LOST)
+    shards = {one.drive: one.shards for one in reports if one.condition not in LOST}
+    in_use = {one.drive_id for one in cluster_map.drives if one.state is not DriveState.OUT}
+    if (offline := len(in_use - shards.keys())) > cluster_map.tolerance:
+        report_gap(
+            f"{offline} of {len(in_use)} drives are offline, so objects may be missed. Bring them"
+            " back, and repeat the command"
+        )
+    return sum(shards.values())
 
 
 async def find_snapshot_parts(

@@ -173,7 +173,7 @@ def later(
     )
     if not as_json:
         print_message(
-            "The list is incomplete: copied, renamed and multipart objects may be missing from it."
+            "The list is incomplete: objects may be missing from it, for the reasons above."
             if counts.is_incomplete
             else "Objects that were copied or renamed in the last 30 seconds before the loss cannot"
             " be listed.",
@@ -204,7 +204,7 @@ class RestoreCounts:
     skipped: int = 0
     scanned_shards: int = 0
     is_incomplete: bool = False
-    """Whether the comparison with the metadata snapshot on the drives could not be completed."""
+    """Whether too many drives are offline, or the comparison with their snapshot is incomplete."""
 
 
 def list_or_restore_orphans(
@@ -240,7 +240,7 @@ def list_or_restore_orphans(
             found: list[UnrecordedWrite] = []
             # A drive that is still rebuilding its index would not list all its shards.
             await wait_for_recovery(clients.live_nodes, _print_progress)
-            shards = await count_shards(clients.nodes)
+            shards = await count_shards(clients.nodes, clients.topology.map, report_gap)
             _print_progress(f"scanning {shards:,} shards")
             state = await read_metadata_state(clients.metastore) if since_ms is None else None
             with ProgressDisplay() as display:

@@ -10,8 +10,9 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, encode
 from gateway.metadata.snapshots import PART_KIND_PAGES, SnapshotPart
-from ops.rebuild.drive_contents import find_snapshot_parts
+from ops.rebuild.drive_contents import count_shards, find_snapshot_parts
 from placement.ids import BlobId, DriveId
+from placement.schemes import Scheme
 from storage_node.formats.shard import ShardEnvelope, encode_envelope
 from storage_node.interface import (
     DriveCondition,
@@ -21,6 +22,8 @@ from storage_node.interface import (
     ShardId,
     ShardInfo,
 )
+from tests.support.doubles.class_maps import plain_map
+from tests.support.doubles.memory_node import MemoryNode
 
 CLUSTER = b"c" * 16
 BLOB = b"b" * 16
@@ -81,3 +84,11 @@ def test_corrupt_header_does_not_override_the_intact_ones(place: int) -> None:
     found = asyncio.run(find_snapshot_parts(nodes, CLUSTER, lambda _: None))
     assert found.parts == {BLOB: PART}
     assert len(found.holders[BLOB]) == 3
+
+
+@pytest.mark.parametrize(("online", "warnings"), [(3, 0), (2, 0), (1, 1), (0, 1)])
+async def test_a_search_warns_if_offline_drives_could_hide_an_object(online, warnings) -> None:
+    cluster_map, gaps = plain_map("hhh", Scheme(2, 1)), list[str]()
+    nodes = {str(one.slot): MemoryNode([one.drive_id]) for one in cluster_map.drives[:online]}
+    await count_shards(nodes, cluster_map, gaps.append)
+    assert len(gaps) == warnings
