@@ -54,6 +54,8 @@ def test_lost_database_is_rebuilt_from_the_drives(cluster: RecoveringCluster) ->
     cluster.admin(*cluster.rebuild_arguments)
     cluster.await_ready()
     state = asyncio.run(run_as_member(cluster, lambda one: read_metadata_state(one.metastore)))
+    assert state is not None
+    assert state.rebuilt is not None
     assert state.rebuilt.complete_until_ms > 0, "`rebuild later` would read every shard's header"
     cluster.confirm()
 

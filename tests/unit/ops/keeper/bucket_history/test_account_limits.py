@@ -66,7 +66,7 @@ def test_the_write_rate_that_a_week_of_history_allows(room, per_second):
 @pytest.mark.parametrize("free", [2 * GB, 20 * GB])
 @pytest.mark.parametrize(("accounts", "change_bytes"), [(1, 300), (1, 900), (1, 9000), (3, 900)])
 def test_floods_stop_before_the_metadata_is_full(store, free, accounts, change_bytes):
-    limits, changes = first_limits(MetadataRoom(store, free)), {}
+    limits, changes = first_limits(MetadataRoom(store, free)), dict[str, int]()
     for account in map(str, range(accounts)):
         limits, free = flood(limits, MetadataRoom(store, free), changes, account, change_bytes)
         assert changes[account] > 10_000

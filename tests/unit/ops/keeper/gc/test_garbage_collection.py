@@ -370,6 +370,7 @@ async def test_an_entry_waits_while_the_record_of_its_owner_is_damaged() -> None
     waiting, _ = await cluster.add_garbage(2)
     key, owner_key = keys.garbage(waiting.blob), keys.OBJECTS + b"12345678damaged"
     (queued,) = await cluster.memory.get_many([key])
+    assert queued is not None
     entry = msgspec.structs.replace(decode(GarbageRecord, queued.value), owner_key=owner_key)
     await cluster.memory.txn(Txn((), (Put(key, encode(entry)), Put(owner_key, b"\x01\xc1"))))
     await cluster.run_for(0, *[RETENTION_SECONDS] * 4)
