@@ -151,10 +151,8 @@ class AccountLimits:
         settings, derived = quotas.settings, published
         if usages or settings.default_keep_seconds:
             derived = await self._derive_limits(published, usages)
-        allowances, usual = (
-            dict(derived.allowances),
-            derived.changes_max or limit_rules.FALLBACK_CHANGES_MAX,
-        )
+        allowances = dict(derived.allowances)
+        usual = derived.changes_max or limit_rules.FALLBACK_CHANGES_MAX
         changes_max = {
             one: settings.history_max_changes or allowances.get(one, usual) for one in usages
         }

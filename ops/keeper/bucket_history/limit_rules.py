@@ -11,7 +11,7 @@ from ops.store.metadata_room import MetadataRoom
 CHANGE_SIZE_BYTES: Final = 900
 """The metadata size of one overwrite or delete in bucket history, for keys of about 40 bytes."""
 _ETCD_CHANGE_SIZE_BYTES: Final = 1330
-"""The same until etcd is defragmented, because its partly empty pages count as in use."""
+"""The size of one change in etcd before defragmentation, including partly empty pages."""
 FALLBACK_CHANGES_MAX: Final = 5_000_000
 """The limit until the room has been measured. Earlier releases always use it."""
 POSTGRES_CHANGES_MAX: Final = 50_000_000
