@@ -182,6 +182,17 @@ class KeyRing:
             ):
                 return _key_info_from_record(rotated)
 
+    def reseal(self, record: KmsKeyRecord) -> KmsKeyRecord:
+        """Return a master key under the active cluster key, with a version that no earlier key opens."""
+        name, versions = self._sealing_key.name, []
+        for number, version in enumerate(record.versions, 1):
+            owner = _master_key_aad(record.key_id, number)
+            sealed = self._sealing_key.reseal(version.sealed, owner, self._randomness)
+            versions.append(msgspec.structs.replace(version, sealed=sealed, sealing_key=name))
+        if versions[-1] != record.versions[-1]:
+            versions.append(self._new_key_version(record.key_id, len(versions) + 1))
+        return msgspec.structs.replace(record, versions=tuple(versions))
+
     async def list(self) -> list[KeyInfo]:
         """Return all master keys, sorted by id."""
         stored = iter_keys_with_prefix(self._metastore, keys.KMS_KEYS, page_keys=1000)

@@ -363,6 +363,8 @@ class AccountRecord(Record, frozen=True, kw_only=True):
     created_ms: int
     access_keys: tuple[str, ...] = ()
     is_root: bool = False
+    retired_keys: tuple[bytes, ...] = ()
+    """Digests of the root keys that a rotation has replaced. No configuration brings them back."""
 
 
 class ServiceAccountRecord(Record, frozen=True, kw_only=True):

@@ -35,7 +35,7 @@ async def init(
     """
     clock, randomness = SystemClock(), SystemRandomness()
     stores = await open_cluster(settings, clock, randomness)
-    membership, metastore, _ = stores
+    membership, metastore, *_ = stores
     try:
         maps = MapStore(metastore)
         if (await maps.current())[0] is not None:

@@ -1,7 +1,6 @@
 """Collects the health inputs from etcd, the storage nodes and the keeper's records."""
 
 import asyncio
-import hmac
 import socket
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
@@ -26,12 +25,15 @@ from ops.runtime.process_metrics import MetadataStats
 from ops.store.clients import Clients
 from ops.store.drive_reports import REPORT_TIMEOUT_SECONDS
 from ops.store.empty_directories import EmptyPath
+from ops.store.key_file import read_cluster_key
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import PeerUnavailable
 from placement.ids import DriveId
+from placement.key_chain import includes_key
 from placement.membership.records import MachineRecord, target_member_count
 from placement.metastore.etcd import AlarmKind, MemberStatus, headroom_bytes
 from placement.metastore.interface import Metastore
+from placement.runtime.user_files import UserFileError
 from storage_node.drive.recovery import read_boot_id
 from storage_node.interface import WRITABLE, DriveReport, NodeInterface
 
@@ -115,8 +117,8 @@ def key_file_path_if_lost(directory: str, cluster_key: bytes) -> str:
     """Return the key file's path if it no longer contains `cluster_key`, or else ""."""
     path = Path(directory, "cluster.key")
     try:
-        is_intact = hmac.compare_digest(path.read_bytes(), cluster_key)
-    except OSError:
+        is_intact = includes_key(read_cluster_key(path), cluster_key)
+    except UserFileError:
         is_intact = False
     return "" if is_intact else str(path)
 

@@ -15,7 +15,7 @@ import typer
 from ops.cli.option_groups import with_option_groups
 from ops.config.credentials import credentials_for_store
 from ops.config.database import DatabaseOptions
-from ops.config.environment import DIRECTORY
+from ops.config.environment import DIRECTORY, ROOT_SECRET_KEY
 from ops.config.errors import ConfigError
 from ops.config.log_options import LogOptions
 from ops.config.port_options import S3Options
@@ -184,6 +184,11 @@ def _prepare_machine(start: StartPlan) -> MachineSettings:
     machine_directory, settings = start.directory, start.settings
     if start.known is not None:
         _update_machine_settings(start)
+        if os.environ.get(ROOT_SECRET_KEY):
+            print_status(
+                f"{ROOT_SECRET_KEY} applies only to a new cluster. To change root's keys, run "
+                "`ostraka admin secrets rotate-root-keys`"
+            )
         if settings.former_addresses:
             prepare_address_change(machine_directory, settings)
         if start.options.alone or machine_directory.state().goes_on_alone:
@@ -287,14 +292,45 @@ def _load_machine(
     return machine_directory, settings
 
 
-def invite(directory: Dir = DIRECTORY_DEFAULT) -> None:
+def invite(
+    directory: Dir = DIRECTORY_DEFAULT,
+    list_only: Annotated[
+        bool, typer.Option("--list", help="List the valid tokens that this machine has issued.")
+    ] = False,
+    revoke: Annotated[
+        str | None,
+        typer.Option(
+            metavar="ID",
+            help="Revoke a token of this machine. Give its ID, the token itself, or `all`.",
+        ),
+    ] = None,
+) -> None:
     """Print a command with which one more machine can join the cluster within an hour."""
+    from ops.cli.admin.output import time_text
     from ops.machine.set_up import new_token
+    from ops.machine.tokens import TokenRejected, list_tokens, revoke_tokens
+    from placement.runtime.clock import SystemClock
 
     machine_directory, settings = _load_machine(directory)
-    with convert_errors(OSError, to=OperationFailed):
-        token = new_token(machine_directory, settings)
-    print_status(f"ostraka up --join {token} --drive …")
+    with convert_errors(OSError, TokenRejected, to=OperationFailed):
+        if revoke is not None:
+            count = revoke_tokens(
+                machine_directory.invitations, None if revoke == "all" else revoke
+            )
+            if not count and revoke != "all":
+                raise OperationFailed(
+                    f"{settings.name} has no such token. Run this command on the machine that issued it"
+                )
+            print_status(f"tokens revoked on {settings.name}: {count}")
+        elif list_only:
+            tokens = list_tokens(machine_directory.invitations, SystemClock().now_ns())
+            for token in tokens:
+                use = f"used by {token.machine}" if token.machine else "unused"
+                print_status(f"{token.id}  valid until {time_text(token.until_ns // 10**6)}  {use}")
+            if not tokens:
+                print_status(f"{settings.name} has no valid tokens")
+        else:
+            print_status(f"ostraka up --join {new_token(machine_directory, settings)} --drive …")
 
 
 def root_keys(directory: Dir = DIRECTORY_DEFAULT) -> None:
@@ -308,7 +344,7 @@ def root_keys(directory: Dir = DIRECTORY_DEFAULT) -> None:
 
 
 def leave(directory: Dir = DIRECTORY_DEFAULT) -> None:
-    """Move all data off this machine and remove it from its cluster. Safe to run again."""
+    """Move all data off this machine, remove it from its cluster and erase its keys. Safe to run again."""
     import asyncio
 
     from ops.machine.leaving import leave_cluster

@@ -39,6 +39,8 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     etcd: list[str]
     cluster_key: bytes
+    cluster_key_file: str = ""
+    """The file that `cluster_key` came from. It is reread during a rotation."""
     etcd_file: str = ""
     """A file that lists etcd's members. It is reread when members are replaced."""
     etcd_local: str = ""
@@ -129,6 +131,10 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
         """The paths of the access and audit logs that are files, which SIGHUP reopens."""
         logs = (self.access_log, self.audit_log)
         return [log for log in logs if log not in ("", "-") and not is_webhook(log)]
+
+    @property
+    def cluster_key_file(self) -> str:
+        return self.cluster.cluster_key_file if self.cluster else f"{self.directory}/cluster.key"
 
     @property
     def storage_socket(self) -> str:

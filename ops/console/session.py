@@ -2,6 +2,7 @@
 
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Final, TypeVar
 
@@ -65,9 +66,11 @@ class PendingSignIn(msgspec.Struct, frozen=True, array_like=True):
 class SessionCookies:
     """Encrypts and decrypts console cookies. Processes that share a key accept the same cookies."""
 
-    def __init__(self, key: bytes, clock: Clock, randomness: Randomness) -> None:
-        """`key` must be 32 bytes long."""
-        self._sealing = SealingKey(key, name="console")
+    def __init__(
+        self, key: bytes | Callable[[], bytes], clock: Clock, randomness: Randomness
+    ) -> None:
+        """`key` is 32 bytes long, or is a function that returns the current cluster key."""
+        self._read_key = key if callable(key) else lambda: key
         self._clock = clock
         self._randomness = randomness
 
@@ -99,12 +102,14 @@ class SessionCookies:
         return self._unseal(cookie, PendingSignIn, _SIGN_IN_COOKIE_PURPOSE)
 
     def _seal(self, value: msgspec.Struct, purpose: bytes) -> str:
-        sealed = self._sealing.seal(msgspec.msgpack.encode(value), purpose, self._randomness)
+        sealed = SealingKey(self._read_key()).seal(
+            msgspec.msgpack.encode(value), purpose, self._randomness
+        )
         return urlsafe_b64encode(sealed).decode()
 
     def _unseal(self, cookie: str, kind: type[T], purpose: bytes) -> T | None:
         try:
-            plaintext = self._sealing.open(urlsafe_b64decode(cookie), purpose)
+            plaintext = SealingKey(self._read_key()).open(urlsafe_b64decode(cookie), purpose)
             value = msgspec.msgpack.decode(plaintext, type=kind)
         except (binascii.Error, ValueError, SecretDecryptionFailed, msgspec.MsgspecError):
             return None

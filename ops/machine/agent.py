@@ -52,6 +52,7 @@ from ops.machine.etcd.program import (
 from ops.machine.first_scheme import scheme_for_machines
 from ops.machine.joining import EtcdMismatch, JoinDeferred, JoinRequest, JoinServer
 from ops.machine.moving import plan_member_changes, require_own_address
+from ops.machine.new_secrets import install_secret
 from ops.machine.peers import ETCD_UNREACHABLE_MESSAGE, OfflineMachines
 from ops.machine.tokens import TokenRejected
 from ops.processes.node.drives import read_cluster_id
@@ -61,6 +62,7 @@ from ops.store.directory import write_durably
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
 from placement.errors import PlacementError
+from placement.key_chain import decode_keys
 from placement.map_changes import MapChangeError, add_drives
 from placement.membership.records import (
     DRIVES,
@@ -74,6 +76,7 @@ from placement.membership.records import (
     read_machines,
     target_member_count,
 )
+from placement.membership.rotation import read_rotations
 from placement.membership.view import MembershipView
 from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.interface import DeleteRange, Metastore, Put, Txn
@@ -119,10 +122,12 @@ async def _reconcile_and_serve_joins(
     registered = threading.Event()
     start_relays(directory, settings, registered)
     stores = await _connect_to_cluster(directory, settings, clock)
-    membership, metastore, cluster = stores
+    membership, metastore, cluster, _ = stores
     _record_key_hash(directory, state, cluster)
     agent = Agent(directory, settings, state, membership, metastore, cluster.cluster_id)
-    join_server = JoinServer(directory, clock, agent.check_join_request)
+    join_server = JoinServer(
+        directory, clock, agent.check_join_request, partial(install_secret, directory, membership)
+    )
     try:
         try:
             await join_server.open(settings.bind, settings.internal_port("join"))
@@ -141,7 +146,7 @@ def _record_key_hash(directory: MachineDirectory, state: StateFile, cluster: Clu
     try:
         key = directory.cluster_key.read_bytes()
         if not state.current.key_hash and matches_cluster_key(cluster, key):
-            state.update(key_hash=hashlib.sha256(key).hexdigest())
+            state.update(key_hash=hashlib.sha256(decode_keys(key)[0]).hexdigest())
     except OSError as error:  # the next start tries again
         _log.warning("cannot record the hash of the cluster key: %s", error)
 
@@ -261,6 +266,8 @@ class Agent:
         """Raise TokenRejected if the joining machine's name belongs to a machine that is not
         lost.
         """
+        if request.name in (await read_rotations(self._membership)).locked_out:
+            raise JoinDeferred(f"a machine named {request.name} is still being locked out")
         machines = await read_machines(self._membership)
         known = machines.get(request.name)
         if known is None:
@@ -286,6 +293,10 @@ class Agent:
         self._settled, start = None, (self._clock.monotonic(), self._state.current)
         machines = await read_machines(self._membership)
         own = machines.get(self._settings.name)
+        if self._settings.name in (await read_rotations(self._membership)).locked_out:
+            print_status("this machine was locked out of its cluster, and stops")
+            self._directory.mark_left()
+            return False
         if own is not None and own.leaving:
             if self._is_registered or self._directory.has_left():
                 return False

@@ -7,6 +7,7 @@ certificates have the extensions that Python 3.13 and etcd require.
 import base64
 import datetime
 import ipaddress
+import re
 from typing import Final
 
 from cryptography import x509
@@ -37,7 +38,9 @@ def new_key() -> bytes:
 
 def new_ca(key: bytes) -> bytes:
     private = _load_private_key(key)
-    name = _common_name("Ostraka cluster")
+    # Two CAs are trusted during a rotation, and TLS libraries look an issuer up by its name.
+    identifier = x509.SubjectKeyIdentifier.from_public_key(private.public_key()).digest
+    name = _common_name(f"Ostraka cluster {identifier[:4].hex()}")
     usage = x509.KeyUsage(
         digital_signature=False,
         content_commitment=False,
@@ -97,6 +100,17 @@ def new_certificate(
 def fingerprint(ca_certificate: bytes) -> bytes:
     """Return the SHA-256 fingerprint of a PEM certificate. Raises ValueError if it is malformed."""
     return x509.load_pem_x509_certificate(ca_certificate).fingerprint(hashes.SHA256())
+
+
+def split_bundle(bundle: bytes) -> list[bytes]:
+    """Return the certificates in a CA file. During a rotation there are several; the first issues."""
+    return [pem for pem in re.split(rb"(?<=-----END CERTIFICATE-----\n)", bundle) if pem] or [b""]
+
+
+def verify_bundle(bundle: bytes) -> None:
+    """Raise ValueError unless a CA file holds only intact, self-signed certificates."""
+    for pem in split_bundle(bundle):
+        verify_issuer(pem, pem)
 
 
 def verify_issuer(certificate: bytes, ca_certificate: bytes) -> None:

@@ -28,6 +28,7 @@ from ops.machine.directory import MachineDirectory, MachineSettings, MachineStat
 from ops.machine.etcd.peer_port import accepts_connections
 from ops.machine.etcd.runner import run_member
 from ops.machine.file_repair import FileRepairMonitor
+from ops.machine.new_secrets import read_trusted_cas
 from ops.machine.peers import ETCD_UNREACHABLE_MESSAGE
 from ops.processes.gateway_command import run_gateway
 from ops.processes.keeper_command import keeper_options
@@ -78,6 +79,8 @@ class Machine:
         self._files = FileRepairMonitor(directory, print_error)
         self._warn_at = time.monotonic() + _ETCD_WARNING_SECONDS
         """The time at which to warn that no etcd member accepts connections."""
+        self._ca_file = b""
+        self._trusted_cas: frozenset[bytes] = frozenset()
         self._advice = ""
         """The last message that was printed about missing etcd data."""
 
@@ -117,7 +120,8 @@ class Machine:
         """Return the programs that should be running now, by name and in start order."""
         directory, settings, state = self._directory, self._settings, self._newest_state()
         wanted: dict[str, _Program] = {}
-        if self._should_run_etcd_member(state):
+        # etcd reads its CAs only when it starts. Omitting it for one round restarts it.
+        if not self._have_cas_changed() and self._should_run_etcd_member(state):
             wanted["etcd"] = lambda _: run_member(directory, settings, state)
         if not self._supervisor.has_child("node") and not self._is_etcd_listening():
             if time.monotonic() > self._warn_at:
@@ -223,6 +227,14 @@ class Machine:
             with contextlib.suppress(ConfigError):  # damaged; the next check repairs or reports it
                 self._state, self._state_stamp = self._directory.state(), stamp
         return self._state
+
+    def _have_cas_changed(self) -> bool:
+        """Return whether a rotation has added or removed a CA since the last call."""
+        path, before = self._directory.ca_certificate, self._trusted_cas
+        with contextlib.suppress(OSError):  # the file is repaired
+            if (content := path.read_bytes()) != self._ca_file:
+                self._ca_file, self._trusted_cas = content, read_trusted_cas(path) or before
+        return bool(before) and self._trusted_cas != before
 
     def _should_run_etcd_member(self, state: MachineState) -> bool:
         """Return whether this machine's etcd member should run.

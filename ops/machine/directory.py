@@ -11,6 +11,8 @@ DIR/credentials.json     root's keys, on the first machine
 DIR/tls/                 the cluster's CA and this machine's certificate, with their keys
 DIR/tls/metadata-ca.crt  the CA of the database, copied from machine.json for the processes
 DIR/tls/etcd.crt         the certificate of etcd's client port (etcd/gate.py)
+DIR/tls/etcd-ca.crt      the CA file as the running etcd member has read it
+DIR/tls/pending.json     certificates and keys that are being replaced together
 DIR/etcd/                the data of this machine's etcd member; may be a separate disk
 DIR/invitations/         the hashes and expiry times of join tokens
 DIR/log                  the children's log, when `up` runs in a terminal
@@ -124,7 +126,7 @@ class MachineState(msgspec.Struct, frozen=True, kw_only=True):
     goes_on_alone: bool = False
     """Whether `up --alone` has yet to make this the only etcd member. The next start does so."""
     key_hash: str = ""
-    """SHA-256 of the cluster key, recorded once the cluster has accepted the key."""
+    """SHA-256 of the first cluster key, recorded once the cluster has accepted the key."""
 
 
 class EtcdEndpointsBackup(msgspec.Struct, frozen=True, kw_only=True):
@@ -146,6 +148,7 @@ class MachineDirectory:
         self.ca_key = self.path / "tls" / "ca.key"
         self.certificate = self.path / "tls" / "tls.crt"
         self.key = self.path / "tls" / "tls.key"
+        self.loaded_ca = self.path / "tls" / "etcd-ca.crt"
         self.database_ca = self.path / "tls" / "metadata-ca.crt"
         self.cluster_key = self.path / "cluster.key"
         self.credentials = self.path / "credentials.json"

@@ -28,8 +28,10 @@ from ops.machine.directory import (
     MachineState,
     decode_settings,
 )
+from ops.machine.tls_files import consistent_tls_files
 from ops.store.directory import write_durably
-from placement.rpc.handshake import KEY_SIZE_BYTES, parse_address
+from placement.key_chain import decode_keys
+from placement.rpc.handshake import parse_address
 from placement.runtime.clock import SystemClock
 from storage_node.formats.checked_fields import has_checksum
 
@@ -63,7 +65,8 @@ def repair_files(directory: MachineDirectory, report: Report) -> None:
     if directory.has_left() or not (directory.settings_file.exists() or directory.spare.exists()):
         return
     try:
-        _FileRepairPass(directory, report).run()
+        with consistent_tls_files(directory):
+            _FileRepairPass(directory, report).run()
     finally:
         _chown_root_files(directory)
 
@@ -128,7 +131,7 @@ class _FileRepairPass:
         )
         ca_certificate = self._require_intact_file(
             directory.ca_certificate,
-            lambda pem: certificates.verify_issuer(pem, pem),
+            certificates.verify_bundle,
             _COPY_FROM_PEER_ADVICE,
         )
         self._require_intact_file(
@@ -243,7 +246,7 @@ class _FileRepairPass:
 
 
 def _verify_cluster_key(key: bytes, state: MachineState) -> None:
-    if len(key) != KEY_SIZE_BYTES or state.key_hash not in ("", hashlib.sha256(key).hexdigest()):
+    if state.key_hash not in ("", hashlib.sha256(decode_keys(key)[0]).hexdigest()):
         raise ValueError("not the cluster's key")
 
 

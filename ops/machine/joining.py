@@ -13,9 +13,12 @@ import logging
 import socket
 import ssl
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Final
 
 import msgspec
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from ops.machine.certificates import fingerprint
 from ops.machine.directory import MachineDirectory, StoredDatabase
@@ -25,7 +28,8 @@ from placement.rpc.handshake import format_address
 from placement.runtime.clock import Clock, SystemClock
 from placement.runtime.tls import server_context
 
-LINE_SIZE_BYTES_MAX: Final = 16_384
+LINE_SIZE_BYTES_MAX: Final = 1 << 18
+"""A request may contain a cluster key with all its predecessors, which take 57 bytes each."""
 RESPONSE_SIZE_BYTES_MAX: Final = 4 << 20
 """A response may contain the database's CA file, which can be a whole bundle of certificates."""
 TIMEOUT_SECONDS: Final = 10.0
@@ -47,6 +51,9 @@ class JoinRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     """Set by a machine of the cluster that is changing its address."""
     etcd_version: str = ""
     """The version of the machine's etcd program. Earlier releases do not send it."""
+    new_cluster_key: bytes = b""
+    new_authority_key: bytes = b""
+    """With one of these keys, the request comes from a rotation, and asks to install that key."""
 
 
 class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -68,6 +75,7 @@ class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     etcd_version: str = ""
     """The cluster's etcd version, if that is the reason for the rejection."""
     database: StoredDatabase | None = None
+    is_installed: bool = False
 
 
 class EtcdMismatch(TokenRejected):
@@ -89,10 +97,13 @@ JoinCheck = Callable[[JoinRequest], Awaitable[None]]
 class JoinServer:
     """The server that admits machines with a valid token, and sends them the cluster's keys."""
 
-    def __init__(self, directory: MachineDirectory, clock: Clock, check: JoinCheck) -> None:
+    def __init__(
+        self, directory: MachineDirectory, clock: Clock, check: JoinCheck, install: JoinCheck
+    ) -> None:
         self._directory = directory
         self._clock = clock
         self._check = check
+        self._install = install
         self._server: asyncio.Server | None = None
         self._connections = 0
 
@@ -134,9 +145,12 @@ class JoinServer:
         directory, settings = self._directory, self._directory.settings()
         assert settings is not None
         ca_certificate = directory.ca_certificate.read_bytes()
-        if not request.secret:
-            return JoinResponse(authority=ca_certificate, now_ns=self._clock.now_ns())
         try:
+            if request.new_cluster_key or request.new_authority_key:
+                await self._install(request)
+                return JoinResponse(is_installed=True)
+            if not request.secret:
+                return JoinResponse(authority=ca_certificate, now_ns=self._clock.now_ns())
             machine = f"{request.name} ({request.address})"
             check_token(directory.invitations, request.secret, machine, self._clock.now_ns())
             await self._check(request)
@@ -148,7 +162,7 @@ class JoinServer:
         except JoinDeferred as why:
             return JoinResponse(wait=str(why))
         return JoinResponse(
-            authority=ca_certificate,
+            authority=directory.ca_certificate.read_bytes(),
             authority_key=directory.ca_key.read_bytes(),
             cluster_key=directory.cluster_key.read_bytes(),
             endpoints=directory.endpoints.read_text().split(),
@@ -175,7 +189,7 @@ def request_join(token: JoinToken, machine: JoinRequest) -> JoinResponse:
     unverified.verify_mode = (
         ssl.CERT_NONE
     )  # only the CA is requested, and its fingerprint is checked below
-    greeting = _send_request(token, unverified, JoinRequest())
+    greeting = _send_request((token.host, token.port), unverified, JoinRequest())
     ca_certificate = greeting.authority
     try:
         matches = hmac.compare_digest(fingerprint(ca_certificate), token.fingerprint)
@@ -190,8 +204,12 @@ def request_join(token: JoinToken, machine: JoinRequest) -> JoinResponse:
     if greeting.now_ns:
         _require_synchronized_clocks(token.host, SystemClock().now_ns() - greeting.now_ns)
     verified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    verified.load_verify_locations(cadata=ca_certificate.decode())
-    response = _send_request(token, verified, msgspec.structs.replace(machine, secret=token.secret))
+    # The fingerprint covers only the first certificate, so no other one may be trusted.
+    issuer = x509.load_pem_x509_certificate(ca_certificate)
+    verified.load_verify_locations(cadata=issuer.public_bytes(Encoding.DER))
+    response = _send_request(
+        (token.host, token.port), verified, msgspec.structs.replace(machine, secret=token.secret)
+    )
     if response.refused:
         raise TokenRejected(
             describe_version_mismatch(machine.etcd_version, response.etcd_version)
@@ -200,6 +218,17 @@ def request_join(token: JoinToken, machine: JoinRequest) -> JoinResponse:
     if response.wait:
         raise JoinDeferred(response.wait)
     return response
+
+
+def send_secret(ca_file: Path, address: tuple[str, int], request: JoinRequest) -> str:
+    """Ask a machine to install a new key. Return why it has not done so yet, or ""."""
+    try:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(ca_file)
+        response = _send_request(address, context, request)
+    except (OSError, JoinDeferred) as error:
+        return f"it does not respond ({getattr(error, 'strerror', None) or error})"
+    return "" if response.is_installed else response.wait or response.refused or "no reason given"
 
 
 def _require_synchronized_clocks(host: str, ahead_ns: int) -> None:
@@ -212,12 +241,13 @@ def _require_synchronized_clocks(host: str, ahead_ns: int) -> None:
         )
 
 
-def _send_request(token: JoinToken, context: ssl.SSLContext, request: JoinRequest) -> JoinResponse:
+def _send_request(
+    address: tuple[str, int], context: ssl.SSLContext, request: JoinRequest
+) -> JoinResponse:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    address = (token.host, token.port)
     with (
         socket.create_connection(address, TIMEOUT_SECONDS) as connection,
-        context.wrap_socket(connection, server_hostname=token.host) as secured,
+        context.wrap_socket(connection, server_hostname=address[0]) as secured,
         secured.makefile("rb") as responses,
     ):
         secured.sendall(msgspec.json.encode(request) + b"\n")

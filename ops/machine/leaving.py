@@ -3,19 +3,22 @@
 import asyncio
 import contextlib
 import math
+import shutil
 from collections.abc import Callable, Sequence
+from pathlib import Path
 
 import msgspec
 
 from ops.admin.drives.edits import require_empty
 from ops.admin.drives.service import DriveService
 from ops.admin.drives.views import DriveView, cluster_drives
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.machine.agent import delete_machine_record
 from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd.membership import next_member_to_remove, voter_urls
 from ops.machine.peers import OfflineMachines
 from ops.store.clients import Clients
+from ops.store.drive_secrets import SECRETS_NAME
 from ops.store.map_store import MapStore
 from ops.store.session import cluster_session
 from placement.cluster_map import DriveState
@@ -65,12 +68,41 @@ async def leave_cluster(
     directory: MachineDirectory, settings: MachineSettings, report: Callable[[str], None]
 ) -> None:
     """Remove this machine from its cluster. An interrupted run can be repeated."""
+    if not directory.has_left() or directory.cluster_key.exists():
+        await _remove_machine(directory, settings, report)
+    with convert_errors(OSError, to=OperationFailed):
+        _erase_keys(directory, settings)
+    report(
+        f"{settings.name} has left the cluster, and its keys and metadata are deleted. You can now "
+        f"erase its drives and {directory.path}"
+    )
+
+
+def _erase_keys(directory: MachineDirectory, settings: MachineSettings) -> None:
+    """Delete everything that gives access to the cluster, the cluster key first. Raises OSError."""
+    for file in (directory.cluster_key, directory.spare, directory.credentials):
+        for copy in sorted(directory.path.glob(f"{file.name}*")):
+            copy.unlink()
+    for drive in settings.drives:  # `serve --key-on-drives` may have left a copy
+        Path(drive, SECRETS_NAME).unlink(missing_ok=True)
+    for subdirectory in (directory.key.parent, directory.invitations):
+        if subdirectory.exists():
+            shutil.rmtree(subdirectory)
+    directory.delete_archived_etcd_data()
+    directory.delete_etcd_data()
+    directory.write_settings(msgspec.structs.replace(settings, database=None))
+
+
+async def _remove_machine(
+    directory: MachineDirectory, settings: MachineSettings, report: Callable[[str], None]
+) -> None:
     async with cluster_session(directory.cluster_settings()) as clients:
         assert isinstance(clients.membership, EtcdMetastore)
         membership = clients.membership
         own = (await read_machines(membership)).get(settings.name)
-        # another machine may have taken the name
-        if own is None or (directory.has_left() and not own.leaving):
+        if directory.has_left() and (own is None or not own.leaving):
+            return  # the record is deleted, and another machine may have taken the name
+        if own is None:
             raise OperationFailed(f"the cluster has no machine named {settings.name}")
         await _drain_drives_and_wait(clients, settings, report)
         leaving = msgspec.structs.replace(own, leaving=True)
@@ -79,9 +111,6 @@ async def leave_cluster(
         directory.mark_left()
         await _await_exit(directory)
         await delete_machine_record(membership, own.name)
-    report(
-        f"{settings.name} has left the cluster. You can now erase its drives and {directory.path}"
-    )
 
 
 async def _mark_leaving(membership: EtcdMetastore, leaving: MachineRecord) -> None:

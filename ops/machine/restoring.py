@@ -19,9 +19,10 @@ from ops.processes.node.drives import read_cluster_id
 from ops.rebuild.backup_file import CREDENTIALS_NAME, KEY_NAME, BackupFile
 from ops.rebuild.from_backup import restore_cluster
 from ops.rebuild.restore import DELETION_HELD_MESSAGE
-from ops.store.cluster_settings import open_cluster_store, read_cluster_key
+from ops.store.cluster_settings import open_cluster_store
 from ops.store.database_records import open_database
 from ops.store.directory import write_durably
+from ops.store.key_file import read_cluster_key
 from ops.store.metadata_age import hold_deletion
 from placement.errors import MetastoreUnavailable
 from placement.membership.location import MovePhase, read_location

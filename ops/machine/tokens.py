@@ -8,16 +8,17 @@ import base64
 import binascii
 import hashlib
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
-from ops.store.directory import write_durably
+from ops.store.directory import flush_directory, write_durably
 from placement.runtime.clock import Randomness
 
 LIFETIME_SECONDS = 3600.0
 _SECRET_SIZE_BYTES: Final = 16
 _VERSION: Final = 1
+_ID_LENGTH: Final = 12
 
 
 class TokenRejected(Exception):
@@ -77,6 +78,33 @@ def issue_token(
         _StoredTokenRecord(now_ns + int(LIFETIME_SECONDS * 1e9)),
     )
     return token
+
+
+class TokenInfo(NamedTuple):
+    """A valid token without its secret. `machine` has used it, and may use it again."""
+
+    id: str
+    until_ns: int
+    machine: str
+
+
+def list_tokens(directory: Path, now_ns: int) -> list[TokenInfo]:
+    """Return the tokens that have not expired, oldest first. Raises OSError."""
+    records = {file.name[:_ID_LENGTH]: _read_token_record(file) for file in directory.iterdir()}
+    tokens = (TokenInfo(name, one.until_ns, one.machine) for name, one in records.items())
+    return sorted((one for one in tokens if one.until_ns >= now_ns), key=lambda one: one.until_ns)
+
+
+def revoke_tokens(directory: Path, id_or_token: str | None = None) -> int:
+    """Delete one token, or all, and return how many there were. Raises TokenRejected and OSError."""
+    wanted = id_or_token
+    if wanted is not None and len(wanted) > _ID_LENGTH:
+        wanted = _token_file_path(directory, JoinToken.parse(wanted).secret).name[:_ID_LENGTH]
+    files = [file for file in directory.iterdir() if wanted in (None, file.name[:_ID_LENGTH])]
+    for file in files:
+        file.unlink(missing_ok=True)
+    flush_directory(directory)
+    return len(files)
 
 
 def redeem_token(directory: Path, secret: bytes, machine: str, now_ns: int) -> None:

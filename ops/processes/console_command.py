@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from ops.admin.api.server import AdminPortServer
@@ -17,6 +18,7 @@ from ops.console.sign_in import OidcSignInFlow
 from ops.console.store import StoreEndpoints
 from ops.processes.output import print_status
 from ops.processes.startup import STOP_SIGNALS, run_process
+from ops.store.key_file import reread_cluster_key
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.user_files import UserFileError, read_key_file
 
@@ -67,7 +69,8 @@ async def run_console(
     )
     await serve_console(
         place,
-        settings.cluster_key,  # a stable key, so that sessions survive a restart
+        # A stored key, so that sessions survive a restart.
+        partial(reread_cluster_key, settings.cluster_key_file, settings.cluster_key),
         socket.socket(fileno=settings.console_fd),
         (settings.tls_cert, settings.tls_key),
         stop,
@@ -78,7 +81,7 @@ async def run_console(
 
 async def serve_console(
     place: StoreEndpoints,
-    key: bytes,
+    key: bytes | Callable[[], bytes],
     listener: socket.socket,
     certificate: tuple[str, str],
     stop: asyncio.Event,

@@ -9,6 +9,8 @@ from msgspec.structs import replace
 from gateway.app import NO_BODY
 from gateway.context import Context
 from gateway.metadata.errors import BucketAlreadyOwned, MetadataError, NoSuchBucket, NotBucketOwner
+from gateway.metadata.identities.callers import root_principal
+from gateway.metadata.keys import ROOT_ACCOUNT_ID
 from gateway.operations.registry import OPERATIONS
 from gateway.s3.errors import S3Error
 from gateway.s3.message import Principal, S3Request
@@ -61,11 +63,11 @@ async def create_initial_buckets(
         default_keep.stop()
     for bucket in settings.initial_buckets:
         try:
-            root = await context.metadata.identity(settings.root_access_key)
+            root = await context.metadata.accounts.account(ROOT_ACCOUNT_ID)
             assert root is not None, "the storage process has stored root's key"
             # Once another worker has set the policy, root is off the owner fast path.
             with contextlib.suppress(NotBucketOwner):
-                await _create_if_missing(context, bucket, root.principal)
+                await _create_if_missing(context, bucket, root_principal(root, root.access_keys[0]))
         except (S3Error, MetadataError, PlacementError) as error:
             raise OperationFailed(f"bucket {bucket.name} cannot be created: {error}") from error
 

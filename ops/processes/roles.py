@@ -16,6 +16,7 @@ from ops.errors import OperationFailed
 from ops.processes.forks import STOP
 from ops.processes.startup import Main, run_process
 from ops.processes.supervisor import FAILURE_PREFIX, ChildProcessSpec, SupervisorLink
+from ops.store.key_file import reread_cluster_key
 from placement.codec import codec_for
 
 RoleMain = Callable[[ProcessSettings, asyncio.Event, Callable[[], None]], Awaitable[None]]
@@ -97,6 +98,8 @@ def _run_role(settings: ProcessSettings, link: SupervisorLink) -> int:
     settings = msgspec.structs.replace(settings, status_fd=link.status_fd)
     if link.is_restart:  # a restarted worker must not bring back a deleted bucket
         settings = msgspec.structs.replace(settings, initial_buckets=())
+        cluster_key = reread_cluster_key(settings.cluster_key_file, settings.cluster_key)
+        settings = msgspec.structs.replace(settings, cluster_key=cluster_key)
     return run_supervised(partial(load_role(settings.role), settings), link)
 
 

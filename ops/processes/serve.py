@@ -35,6 +35,7 @@ from ops.store.directory import (
 )
 from ops.store.root_credentials import mark_credentials_printed, root_credentials
 from ops.store.running_store import RunningStoreUrls, write_ports
+from placement.key_chain import includes_key
 from placement.runtime.clock import SystemRandomness
 from placement.schemes import Scheme
 
@@ -144,7 +145,8 @@ def _record_running_store(
     admin_port: int,
 ) -> None:
     """Record the drives and URLs of a store that has started, and update the copies of its key."""
-    if not (key_file := directory.path / "cluster.key").exists():
+    key_file = directory.path / "cluster.key"
+    if not key_file.exists() or not includes_key(key_file.read_bytes(), directory.cluster_key):
         write_durably(key_file, directory.cluster_key)  # the metadata has confirmed the given key
     write_marker(directory)  # records added drives, now that they are in use
     for drive in write_or_delete_drive_secrets(directory, wanted=config.key_on_drives):

@@ -16,6 +16,7 @@ from ops.rebuild.restore import (
     supersede_outdated_metadata,
 )
 from ops.store.cluster_settings import cluster_stores
+from placement.key_chain import includes_key
 from placement.metastore.interface import Metastore
 from placement.runtime.clock import SystemClock, SystemRandomness
 
@@ -25,7 +26,7 @@ async def restore_cluster(backup: BackupFile, settings: ClusterSettings) -> int:
 
     Raises OperationFailed and MetastoreUnavailable.
     """
-    if backup.read(KEY_NAME) != settings.cluster_key:
+    if not includes_key(settings.cluster_key, backup.read(KEY_NAME)):
         raise OperationFailed(
             "the backup was made with another cluster key: pass that key with --cluster-key-file"
         )

@@ -354,7 +354,7 @@ def require_cluster_key(value: bytes | None, cluster_key: bytes) -> None:
     if not matches_cluster_key(record, cluster_key):
         raise OperationFailed(
             "the cluster key is not the one that encrypted the secrets in the snapshot: use the "
-            "store's original key"
+            "store's newest key"
         )
 
 

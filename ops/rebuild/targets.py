@@ -33,6 +33,9 @@ from ops.store.directory import (
 )
 from ops.store.session import cluster_session
 from placement.errors import MetastoreUnavailable, PeerUnavailable
+from placement.key_chain import (
+    KeyChain,
+)
 from placement.membership.view import MembershipView
 from placement.metastore.sqlite.store import SqliteMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
@@ -158,7 +161,9 @@ async def rebuild_cluster(
     clock, randomness = SystemClock(), SystemRandomness()
     with convert_errors(MetastoreUnavailable, to=OperationFailed):
         membership = await open_cluster_store(settings, clock, randomness)
-    metastore = open_metadata_store(membership, settings, clock, randomness)
+    metastore = open_metadata_store(
+        membership, settings, KeyChain(settings.cluster_key), clock, randomness
+    )
     view = MembershipView(membership, clock)
     nodes = NodeDirectory(
         view,

@@ -25,10 +25,14 @@ from ops.config.errors import ConfigError
 from ops.config.process_settings import NODE, ClusterSettings, EncryptionSettings, ProcessSettings
 from ops.errors import OperationFailed, convert_errors
 from ops.runtime.process_metrics import CommitStats
+from ops.store.key_follower import KeyFollower
 from ops.store.metadata_wait import wait_for_metadata
 from ops.store.time.clock import MachineClocks, StoreClock
 from placement.codec import codec_for
 from placement.errors import MetastoreUnavailable
+from placement.key_chain import (
+    KeyChain,
+)
 from placement.membership.movable_records import EtcdOrPostgresMetastore
 from placement.membership.records import ClusterRecord, NodeRecord
 from placement.membership.view import MembershipView
@@ -93,6 +97,7 @@ class Clients(msgspec.Struct, kw_only=True):
     objects: ObjectStore
     metadata: Metadata
     keys: KeyRing
+    key_chain: KeyChain
     machine: StorageConnection | None = None
     member: ClusterMembership | None = None
     relays: RelayLinks | None = None
@@ -172,9 +177,11 @@ async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
     rpc.on_connect.append(partial(topology.health.record_connected, NODE))
     await topology.start()
     await wait_for_metadata(clock.start)
+    follower = KeyFollower(metastore, settings.cluster_key, settings.cluster_key_file)
+    await follower.start()
     return await _wait_for_settings(
         _build_clients(
-            settings.cluster_key,
+            follower.chain,
             buffers,
             clock=clock,
             randomness=randomness,
@@ -185,7 +192,7 @@ async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
             topology=topology,
             machine=StorageConnection(rpc, node),
             joint=PutAndCommitClient(rpc, NODE),
-            closers=[clock.close, node.close, metastore.close, rpc.close],
+            closers=[follower.close, clock.close, node.close, metastore.close, rpc.close],
         )
     )
 
@@ -213,7 +220,7 @@ async def connect_cluster(
     with convert_errors(ConfigError, to=OperationFailed):
         tls = node_tls_context(settings)
     stores = await join_cluster_stores(settings, clock, randomness, patient=patient, relays=relays)
-    membership, metastore, record = stores
+    membership, metastore, record, follower = stores
     if background:
         await _warn_about_etcd_version(membership)
     name = role_on_machine(name, os.environ.get(MACHINE, ""))
@@ -235,7 +242,7 @@ async def connect_cluster(
     nodes = NodeDirectory(
         view,
         node_client_factory(
-            settings.cluster_key,
+            follower.chain,
             tls,
             name,
             randomness,
@@ -257,7 +264,7 @@ async def connect_cluster(
         raise
     return await _wait_for_settings(
         _build_clients(
-            settings.cluster_key,
+            follower.chain,
             buffers,
             cpu_pressure=CpuPressureMeter(),
             clock=store_clock,
@@ -332,7 +339,7 @@ async def _wait_for_settings(clients: Clients) -> Clients:
 
 
 def node_client_factory(
-    cluster_key: bytes,
+    cluster_key: bytes | KeyChain,
     tls: ssl.SSLContext,
     name: str,
     randomness: Randomness,
@@ -384,7 +391,7 @@ async def _wait_for_nodes(topology: Topology, view: MembershipView) -> None:
 
 
 def _build_clients(
-    cluster_key: bytes,
+    key_chain: KeyChain,
     buffers: int,
     *,
     joint: PutAndCommitClient | None = None,
@@ -396,7 +403,7 @@ def _build_clients(
     # Load the erasure coding library here, so that the first PUT does not wait for it.
     if topology.map.scheme.k > 1:
         codec_for(topology.map.scheme.k, topology.map.scheme.m)
-    sealing_key = SealingKey(cluster_key)
+    sealing_key = SealingKey(key_chain)
     metadata = Metadata(
         parts["metastore"], clock=clock, randomness=randomness, sealing_key=sealing_key
     )
@@ -412,7 +419,7 @@ def _build_clients(
         buffers=buffers,
         cpu_pressure=cpu_pressure,
     )
-    return Clients(metadata=metadata, objects=objects, keys=keys, **parts)
+    return Clients(metadata=metadata, objects=objects, keys=keys, key_chain=key_chain, **parts)
 
 
 def build_context(

@@ -17,7 +17,12 @@ from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed, convert_errors
 from ops.store.database_records import ClusterPostgresMetastore, open_database
+from ops.store.key_file import read_cluster_key, reread_cluster_key
+from ops.store.key_follower import KeyFollower
 from placement.errors import MetastoreDenied, MetastoreUnavailable
+from placement.key_chain import (
+    KeyChain,
+)
 from placement.membership.movable_records import ClusterMetastore, EtcdOrPostgresMetastore
 from placement.membership.records import (
     CLUSTER,
@@ -29,15 +34,16 @@ from placement.membership.records import (
     join_cluster,
 )
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
+from placement.metastore.interface import Metastore
 from placement.metastore.postgres.database import PooledDatabase
 from placement.metastore.relay.link import RelayLinks
 from placement.metastore.relay.reads import RelayedDatabase
 from placement.metastore.relay.watches import RelayedMetastore, WatchSource
 from placement.rpc.client import RpcClient
-from placement.rpc.handshake import KEY_SIZE_BYTES, ClusterKey, TcpEndpoint, parse_address
+from placement.rpc.handshake import ClusterKey, TcpEndpoint, parse_address
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.tls import TlsFiles, client_context
-from placement.runtime.user_files import UserFileError, read_key_file, read_pem_file, read_text_file
+from placement.runtime.user_files import UserFileError, read_pem_file, read_text_file
 
 RETRY_SECONDS = 1.0
 log = logging.getLogger("ostraka.cluster")
@@ -73,6 +79,7 @@ def cluster_settings(
     return msgspec.structs.replace(
         settings,
         cluster_key=read_cluster_key_file(cluster_key_file),
+        cluster_key_file=str(cluster_key_file.absolute()),
         node_ca=_require_pem_file(Path(node_ca)) if (node_ca := os.environ.get(NODE_CA)) else "",
     )
 
@@ -130,9 +137,9 @@ def read_cluster_key_file(path: Path) -> bytes:
     return data
 
 
-def read_cluster_key(path: Path) -> bytes:
-    """Return the cluster key in a file. Raises UserFileError."""
-    return read_key_file(path, KEY_SIZE_BYTES)
+def current_cluster_key(settings: ClusterSettings) -> bytes:
+    """Return the cluster key, which may have been rotated since the settings were read."""
+    return reread_cluster_key(settings.cluster_key_file, settings.cluster_key)
 
 
 def _read_config_file(reader: Callable[[Path], _Content], path: Path) -> _Content:
@@ -153,7 +160,7 @@ def node_tls_context(settings: ClusterSettings) -> ssl.SSLContext:
 
 
 def node_endpoint(
-    node: NodeRecord, cluster_key: bytes, tls: ssl.SSLContext, local_socket: str = ""
+    node: NodeRecord, cluster_key: bytes | KeyChain, tls: ssl.SSLContext, local_socket: str = ""
 ) -> TcpEndpoint:
     """Return the endpoint at which a registered node is reached."""
     host, port = parse_address(node.address)
@@ -162,13 +169,15 @@ def node_endpoint(
 
 
 class ClusterStores(NamedTuple):
-    """A cluster's membership store (etcd), its metadata store, and etcd's cluster record."""
+    """A cluster's membership store (etcd), its metadata store, etcd's cluster record and the keys."""
 
     membership: EtcdMetastore
     metastore: EtcdOrPostgresMetastore
     record: ClusterRecord
+    keys: KeyFollower
 
     async def close(self) -> None:
+        await self.keys.close()
         await self.metastore.close()
         await self.membership.close()
 
@@ -183,14 +192,36 @@ async def open_cluster(
 ) -> ClusterStores:
     """Join the cluster, and return etcd and the metadata store, which may not be reachable yet."""
     etcd, record = await join_etcd(settings, clock, randomness, cluster_id=cluster_id)
-    return ClusterStores(
-        etcd, open_metadata_store(etcd, settings, clock, randomness, relays), record
-    )
+    keys = await follow_cluster_keys(etcd, settings, relays)
+    metastore = open_metadata_store(etcd, settings, keys.chain, clock, randomness, relays)
+    return ClusterStores(etcd, metastore, record, keys)
+
+
+async def follow_cluster_keys(
+    etcd: EtcdMetastore, settings: ClusterSettings, relays: RelayLinks | None = None
+) -> KeyFollower:
+    """Start following the cluster key. If that is interrupted, close `etcd`."""
+    watched_etcd = with_relayed_watches(etcd, relays)
+    follower = KeyFollower(watched_etcd, settings.cluster_key, settings.cluster_key_file)
+    try:
+        await follower.start()
+    except BaseException:
+        await etcd.close()
+        raise
+    return follower
+
+
+async def load_key_chain(etcd: Metastore, settings: ClusterSettings) -> KeyChain:
+    """Return the keys as they are used now, for a short command. Raises MetastoreUnavailable."""
+    follower = KeyFollower(etcd, settings.cluster_key, settings.cluster_key_file)
+    await follower.load()
+    return follower.chain
 
 
 def open_metadata_store(
     etcd: EtcdMetastore,
     settings: ClusterSettings,
+    key_chain: KeyChain,
     clock: Clock,
     randomness: Randomness,
     relays: RelayLinks | None = None,
@@ -199,7 +230,7 @@ def open_metadata_store(
     watched_etcd = with_relayed_watches(etcd, relays)
 
     def dial(writer: NodeRecord) -> RpcClient:
-        endpoint = node_endpoint(writer, settings.cluster_key, node_tls_context(settings))
+        endpoint = node_endpoint(writer, key_chain, node_tls_context(settings))
         return RpcClient.dial(endpoint, name="records", randomness=randomness)
 
     def connect() -> ClusterMetastore:
@@ -228,13 +259,13 @@ async def cluster_stores(
     settings: ClusterSettings, clock: Clock, randomness: Randomness
 ) -> AsyncIterator[tuple[EtcdMetastore, EtcdOrPostgresMetastore]]:
     """Yield etcd, once up, and the metadata store, without joining. Raises MetastoreDenied."""
-    etcd = await open_cluster_store(settings, clock, randomness)
-    records = open_metadata_store(etcd, settings, clock, randomness)
-    try:
+    async with AsyncExitStack() as stack:
+        etcd = await open_cluster_store(settings, clock, randomness)
+        stack.push_async_callback(etcd.close)
+        key_chain = await load_key_chain(etcd, settings)
+        records = open_metadata_store(etcd, settings, key_chain, clock, randomness)
+        stack.push_async_callback(records.close)
         yield etcd, records
-    finally:
-        await records.close()
-        await etcd.close()
 
 
 async def join_etcd(
@@ -253,7 +284,7 @@ async def join_etcd(
                 undo.push_async_callback(metastore.close)
                 if cluster_id:
                     await cluster_id_condition(metastore, cluster_id)
-                record = await join_cluster(metastore, settings.cluster_key, randomness)
+                record = await join_cluster(metastore, current_cluster_key(settings), randomness)
                 undo.pop_all()
                 return metastore, record
         except WrongCluster as error:

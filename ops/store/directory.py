@@ -2,7 +2,7 @@
 
 DIR/ostraka.json       format versions, cluster id, drive paths in slot order
 DIR/credentials.json   root credentials (mode 0600)
-DIR/cluster.key        32 random bytes that seal secrets at rest (mode 0600)
+DIR/cluster.key        the key that seals secrets at rest (mode 0600)
 DIR/metadata/          embedded metadata
 DIR/driveN/            drives made by --drives
 DIR/run/               sockets of the running processes
@@ -35,9 +35,12 @@ from ops.store.drive_matching import (
 )
 from ops.store.drive_probe import DriveDirectoryProbe, probe_drives, run_on_drives
 from ops.store.drive_secrets import StoreSecrets, delete_secrets, read_secrets, write_secrets
+from ops.store.key_file import read_cluster_key
 from placement.errors import OperatorError
+from placement.key_chain import includes_key, is_intact_key
 from placement.runtime.clock import Randomness
 from placement.runtime.descriptors import open_locked
+from placement.runtime.user_files import UserFileError
 from storage_node.drive.lock import in_use_message, is_drive_locked
 from storage_node.formats.checked_fields import has_checksum, has_valid_checksum, with_checksum
 from storage_node.formats.identity import (
@@ -645,7 +648,7 @@ def _restore_secrets(path: Path, drives: Sequence[DriveSetting], cluster_id: byt
     if store_secrets is None:
         return
     key, credentials = path / "cluster.key", path / "credentials.json"
-    if not key.exists() or key.read_bytes() != store_secrets.cluster_key:
+    if not key.exists() or not includes_key(key.read_bytes(), store_secrets.cluster_key):
         log.warning("%s was damaged or missing and is restored from the copy on the drives", key)
         write_durably(key, store_secrets.cluster_key)
     if store_secrets.credentials is not None and credentials.exists():
@@ -665,10 +668,12 @@ def _parse_drive_entry(root: Path, entry: dict[str, Any]) -> DriveSetting:
 
 
 def _read_cluster_key(path: Path, given: bytes | None = None) -> bytes:
-    """Return the key in DIR. A given key may stand in for a missing file, but never overrides it."""
+    """Return the key in DIR. A given key stands in for a missing file or for its predecessor."""
     key = path / "cluster.key"
     try:
         cluster_key = key.read_bytes()
+        with contextlib.suppress(UserFileError):  # reported below
+            cluster_key = read_cluster_key(key)
     except FileNotFoundError as error:
         if given is not None:
             return given
@@ -677,13 +682,15 @@ def _read_cluster_key(path: Path, given: bytes | None = None) -> bytes:
         ) from error
     except OSError as error:
         raise StoreDirectoryError(f"{key} cannot be read: {error.strerror}") from error
-    if given is not None and given != cluster_key:
+    if given is not None and includes_key(given, cluster_key):
+        return given
+    if given is not None and not includes_key(cluster_key, given):
         raise StoreDirectoryError(
             f"the given cluster key differs from the store's key in {key}: give that key or "
             "none, or move that file away if it is damaged"
         )
-    if len(cluster_key) != 32:
+    if not is_intact_key(cluster_key):
         raise StoreDirectoryError(
-            f"{key} is damaged (it must hold 32 bytes): {cluster_key_recovery_advice(path)}"
+            f"{key} is damaged (it must hold 32 bytes, or an exported key): {cluster_key_recovery_advice(path)}"
         )
     return cluster_key

@@ -79,17 +79,19 @@ def _run_and_collect_failures(
 
 
 def read_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> StoreSecrets | None:
-    """Return the first intact copy of the store's secrets on these drives, or None."""
+    """Return the intact copy of the store's secrets that has the newest key, or None."""
+    copies = []
     for data in run_on_drives(_read_secrets_file, [drive.path for drive in drives]).values():
         with contextlib.suppress(ValueError, KeyError, TypeError, AttributeError):
             fields = json.loads(data)
             if has_valid_checksum(fields) and fields["cluster_id"] == cluster_id.hex():
                 credentials = fields["credentials"]
-                return StoreSecrets(
+                copy = StoreSecrets(
                     bytes.fromhex(fields["cluster_key"]),
                     None if credentials is None else credentials.encode(),
                 )
-    return None
+                copies.append(copy)
+    return max(copies, key=lambda copy: len(copy.cluster_key), default=None)
 
 
 def _read_cluster_id(root: str) -> bytes | None:

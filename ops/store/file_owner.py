@@ -1,6 +1,8 @@
 """Preserves the ownership of a store's files when root runs a command on them."""
 
 import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 
@@ -19,6 +21,21 @@ def switch_to_directory_owner(directory: Path) -> None:
     os.setgroups(groups)
     os.setgid(owner.st_gid)
     os.setuid(owner.st_uid)
+
+
+@contextmanager
+def as_directory_owner(directory: Path) -> Iterator[None]:
+    """If running as root, act as the directory's owner within the block, in all threads."""
+    owner, groups, group = directory.stat(), os.getgroups(), os.getegid()
+    with ExitStack() as undo:
+        if os.geteuid() == 0 and owner.st_uid != 0:
+            os.setgroups(_groups_of(owner.st_uid, owner.st_gid))
+            undo.callback(os.setgroups, groups)
+            os.setegid(owner.st_gid)
+            undo.callback(os.setegid, group)
+            os.seteuid(owner.st_uid)
+            undo.callback(os.seteuid, 0)
+        yield
 
 
 def _groups_of(user: int, group: int) -> list[int]:

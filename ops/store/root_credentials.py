@@ -42,7 +42,7 @@ def root_credentials(
             # written by an earlier release, or the field name is damaged
             if not has_checksum(content):
                 with contextlib.suppress(OSError):
-                    _write_credentials(path, stored)
+                    write_credentials(path, stored)
             return stored, print_pending.exists()
         except DamagedFileError as error:
             raise StoreDirectoryError(
@@ -54,11 +54,11 @@ def root_credentials(
             raise StoreDirectoryError(f"{path} is not readable: {error}") from error
     credentials = new_credentials(randomness)
     print_pending.touch(mode=0o600)
-    _write_credentials(path, credentials)
+    write_credentials(path, credentials)
     return credentials, True
 
 
-def _write_credentials(path: Path, credentials: Credentials) -> None:
+def write_credentials(path: Path, credentials: Credentials) -> None:
     fields = {"access_key": credentials.access_key, "secret_key": str(credentials.secret_key)}
     write_durably(path, json.dumps(with_checksum(fields)).encode())
 

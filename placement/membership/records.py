@@ -12,6 +12,7 @@
     m/progress/member/…     the physical machine of an etcd member that runs in a pod
     m/progress/conflict/…   a node process that waits for its name, under its lease
     m/metadata              where the records are, once a move to PostgreSQL has been requested
+    m/rotation/…            the state of the rotations of the cluster key and the CA
     m/witness               the newest position of the database's log that a writer has noted
 
 These keys are always in etcd. All other keys are *the records*, which a large cluster keeps in
@@ -29,6 +30,10 @@ import msgspec
 
 from placement.errors import MetastoreUnavailable, PlacementError
 from placement.ids import DriveId, Slot
+from placement.key_chain import (
+    decode_keys,
+    is_intact_key,
+)
 from placement.metastore.interface import (
     Compare,
     Metastore,
@@ -54,7 +59,9 @@ PROGRESS = b"m/progress/"
 WRITER_ADDRESS_KEY = LEADERS + b"writer/address"
 """The key of the active metadata writer's address, which is stored as a `NodeRecord`."""
 METADATA_LOCATION_KEY = b"m/metadata"
+ROTATIONS = b"m/rotation/"
 MEMBERSHIP_PREFIXES = (
+    ROTATIONS,
     MACHINES,
     NODES,
     DRIVES,
@@ -224,7 +231,9 @@ async def join_cluster(
         if stored is not None:
             record = decode(ClusterRecord, stored.value)
             if not matches_cluster_key(record, cluster_key):
-                raise WrongClusterKey("the cluster key does not match this cluster's key")
+                raise WrongClusterKey(
+                    "the cluster key does not match this cluster's key. After a rotation, use the newest one"
+                )
             return record
         first = cluster_record(cluster_id or randomness.token(16), 1, cluster_key)
         await metastore.txn(Txn((key_absent_condition(CLUSTER),), (Put(CLUSTER, encode(first)),)))
@@ -254,13 +263,15 @@ def cluster_record(cluster_id: bytes, incarnation: int, cluster_key: bytes) -> C
     return ClusterRecord(
         cluster_id=cluster_id,
         incarnation=incarnation,
-        key_check=_compute_key_check_value(cluster_key, cluster_id),
+        key_check=_compute_key_check_value(decode_keys(cluster_key)[-1], cluster_id),
     )
 
 
 def matches_cluster_key(record: ClusterRecord, cluster_key: bytes) -> bool:
-    return hmac.compare_digest(
-        record.key_check, _compute_key_check_value(cluster_key, record.cluster_id)
+    """Return whether the record was written for this key or for one of its predecessors."""
+    return is_intact_key(cluster_key) and any(
+        hmac.compare_digest(record.key_check, _compute_key_check_value(key, record.cluster_id))
+        for key in decode_keys(cluster_key)
     )
 
 

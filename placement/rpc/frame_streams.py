@@ -31,6 +31,8 @@ _JOIN_SIZE_BYTES_MAX = 256 << 10
 _OUTGOING_SIZE_BYTES_MAX = 64 << 20
 """Maximum number of bytes queued for a peer that is not reading."""
 _TRANSPORT_HIGH_WATER_BYTES = 1 << 20
+_CONTROL_FRAMES = frozenset(map(int, (FrameKind.PING, FrameKind.PONG, FrameKind.PROOF)))
+_PROOF_RETRY_SECONDS = 1.0
 HANDSHAKE_TIMEOUT_SECONDS = 10.0
 
 _unpack = FRAME_HEADER.unpack_from
@@ -117,6 +119,8 @@ class FramedProtocol(asyncio.BufferedProtocol):
         self._outgoing_later.clear()
         if self._handshake_timer is not None:
             self._handshake_timer.cancel()
+        if self._handshake.chain is not None:
+            self._handshake.chain.listeners.discard(self._renew_proof)
         self._lost(self._error or exc)
 
     def pause_writing(self) -> None:
@@ -318,10 +322,29 @@ class FramedProtocol(asyncio.BufferedProtocol):
         header, payload = frame[:header_size], frame[header_size:]
         if not self._is_established:
             self._handle_handshake_frame(kind, header, payload)
+        elif kind not in _CONTROL_FRAMES:
+            if self._transport is not None:
+                self._receive(kind, request_id, verb, flags, deadline_ms, header, payload)
         elif kind == FrameKind.PING:
             self.send(FrameKind.PONG, 0, 0, 0, 0, b"", ())
-        elif kind != FrameKind.PONG and self._transport is not None:
-            self._receive(kind, request_id, verb, flags, deadline_ms, header, payload)
+        elif kind == FrameKind.PROOF:
+            self._handshake.verify_proof(header)
+
+    @property
+    def peer_lacks_key(self) -> bool:
+        return self._handshake.peer_lacks_key
+
+    def _renew_proof(self) -> None:
+        """Prove the keys that are accepted now, or close the connection if the peer has none."""
+        try:
+            if self._is_established:
+                self._handshake.verify_peer()
+        except ProtocolError as error:
+            self.abort(error)
+            return
+        is_sent = self.send(FrameKind.PROOF, 0, 0, 0, 0, self._handshake.own_proof(), ())
+        if not is_sent and self._transport is not None:  # the send queue is full
+            self._loop.call_later(_PROOF_RETRY_SECONDS, self._renew_proof)
 
     def _handle_handshake_frame(self, kind: int, header: memoryview, payload: memoryview) -> None:
         if self._error is not None:
@@ -336,6 +359,8 @@ class FramedProtocol(asyncio.BufferedProtocol):
             self._open(hello)
         else:
             self.send(FrameKind.PROOF, 0, 0, 0, 0, proof, ())
+            if self._handshake.chain is not None and self._transport is not None:
+                self._handshake.chain.listeners.add(self._renew_proof)
 
     def _open(self, hello: Hello) -> None:
         self._is_established = True

@@ -4,6 +4,9 @@ Over TCP, each hello carries a fresh nonce. Each side then proves that it has th
 sending an HMAC of its role and both hellos, which is compared in constant time. Nonces and roles
 make replayed and reflected proofs invalid. No other frame is accepted until then. Later frames are
 neither encrypted nor authenticated, so use TLS on untrusted networks.
+
+During a rotation, a proof holds one HMAC for each accepted key, and one key in common is enough. A
+side whose keys change sends a new proof, so that the connection outlives the old key.
 """
 
 import hashlib
@@ -11,11 +14,17 @@ import hmac
 import ssl
 from dataclasses import dataclass, field, replace
 from enum import Enum
+from functools import partial, reduce
 
 from placement.buffer import Buffer
 from placement.errors import ProtocolError
+from placement.key_chain import (
+    KeyChain,
+    as_key_chain,
+)
 from placement.rpc.frames import (
     AUTHENTICATION_FEATURE,
+    HANDSHAKE_FRAME_SIZE_BYTES_MAX,
     NONCE_SIZE_BYTES,
     Hello,
     decode_hello,
@@ -23,7 +32,7 @@ from placement.rpc.frames import (
 )
 from placement.runtime.clock import Randomness, SystemRandomness
 
-KEY_SIZE_BYTES = 32
+_MAC_SIZE_BYTES = 32
 _NODE_PREFIX = "node "
 _KEY_DERIVATION_LABEL = b"ostraka wire 1"
 _PLAIN_KEY_DERIVATION_LABEL = b"ostraka plain transfers 1"
@@ -39,16 +48,14 @@ class Role(Enum):
 class ClusterKey:
     """The RPC authentication key, derived from the secret that all processes of a cluster share."""
 
-    __slots__ = ("_wire",)
+    __slots__ = ("_labels", "chain")
 
-    def __init__(self, secret: bytes) -> None:
-        """Derive the key. Raise ValueError unless `secret` is 32 bytes long."""
-        if len(secret) != KEY_SIZE_BYTES:
-            raise ValueError(
-                f"a cluster key must be {KEY_SIZE_BYTES} bytes long, not {len(secret)}"
-            )
-        # Derive a separate key, because the same secret also encrypts data at rest.
-        self._wire = hmac.digest(secret, _KEY_DERIVATION_LABEL, hashlib.sha256)
+    def __init__(
+        self, secret: bytes | KeyChain, labels: tuple[bytes, ...] = (_KEY_DERIVATION_LABEL,)
+    ) -> None:
+        """Raise ValueError unless `secret` is an intact cluster key."""
+        self.chain = as_key_chain(secret)
+        self._labels = labels
 
     def __repr__(self) -> str:
         return "ClusterKey(…)"
@@ -59,15 +66,15 @@ class ClusterKey:
         With the same key, someone on the network path could relay such a connection's handshake
         into a TLS connection of their own, on which every request is allowed.
         """
-        return ClusterKey(hmac.digest(self._wire, _PLAIN_KEY_DERIVATION_LABEL, hashlib.sha256))
+        return ClusterKey(self.chain, (*self._labels, _PLAIN_KEY_DERIVATION_LABEL))
 
     def proof(self, role: Role, dialer_hello: bytes, listener_hello: bytes) -> bytes:
-        """Return the HMAC that the side with this role sends to authenticate itself."""
-        mac = hmac.new(self._wire, role.value, hashlib.sha256)
-        for hello in (dialer_hello, listener_hello):
-            mac.update(len(hello).to_bytes(4, "little"))
-            mac.update(hello)
-        return mac.digest()
+        """Return the HMACs that the side with this role sends to authenticate itself."""
+        hellos = (len(one).to_bytes(4, "little") + one for one in (dialer_hello, listener_hello))
+        # The labels derive a separate key, because the same secret also encrypts data at rest.
+        messages = (*self._labels, role.value + b"".join(hellos))
+        mac = partial(hmac.digest, digest=hashlib.sha256)
+        return b"".join(reduce(mac, messages, key) for key in self.chain.accepted)
 
 
 class Handshake:
@@ -94,6 +101,10 @@ class Handshake:
         )
         self._peer: Hello | None = None
         self._peer_bytes = b""
+        self._peer_proof = b""
+        self.chain = None if key is None else key.chain
+        self.peer_lacks_key = False
+        """Whether the peer has yet to prove the newest key that this side accepts."""
 
     def receive_hello(self, header: Buffer, payload: Buffer) -> tuple[Hello, bytes | None]:
         """Process the peer's hello, and return it with the proof to send.
@@ -111,17 +122,31 @@ class Handshake:
             raise ProtocolError("the peer does not authenticate itself")
         self._peer = peer
         self._peer_bytes = bytes(header) + bytes(payload)
-        return peer, self._key.proof(self._role, *self._dialer_and_listener_hellos())
+        return peer, self.own_proof()
+
+    def own_proof(self) -> bytes:
+        assert self._key is not None
+        return self._key.proof(self._role, *self._dialer_and_listener_hellos())
 
     def verify_proof(self, proof: Buffer) -> Hello:
         """Verify the peer's proof and return its hello, or raise ProtocolError."""
+        self._peer_proof = bytes(proof[:HANDSHAKE_FRAME_SIZE_BYTES_MAX])
+        return self.verify_peer()
+
+    def verify_peer(self) -> Hello:
+        """Raise ProtocolError unless the peer's last proof includes a key that is still accepted."""
         if self._key is None or self._peer is None:
             raise ProtocolError("the peer's first frame is not a hello")
         other = Role.LISTENS if self._role is Role.DIALS else Role.DIALS
-        if not hmac.compare_digest(
-            self._key.proof(other, *self._dialer_and_listener_hellos()), bytes(proof)
-        ):
+        proven = [
+            any(hmac.compare_digest(expected, sent) for sent in _split_proof(self._peer_proof))
+            for expected in _split_proof(
+                self._key.proof(other, *self._dialer_and_listener_hellos())
+            )
+        ]
+        if not any(proven):
             raise ProtocolError("the peer has a different cluster key")
+        self.peer_lacks_key = not proven[-1]
         return self._peer
 
     def _dialer_and_listener_hellos(self) -> tuple[bytes, bytes]:
@@ -129,6 +154,10 @@ class Handshake:
         if self._role is Role.DIALS:
             return own, self._peer_bytes
         return self._peer_bytes, own
+
+
+def _split_proof(proof: bytes) -> list[bytes]:
+    return [proof[at : at + _MAC_SIZE_BYTES] for at in range(0, len(proof), _MAC_SIZE_BYTES)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,10 +20,12 @@ import msgspec
 import xxhash
 
 from placement.ids import Slot
+from placement.key_chain import KeyChain, decode_keys
 from placement.metastore.sqlite.commit_log import (
     AttachedShards,
     LogDamaged,
     LogRecord,
+    TermId,
     decode_record,
     encode_record,
 )
@@ -60,6 +62,7 @@ TAIL_WINDOWS_MAX = 6
 Every drive that receives log records has some within this range.
 """
 _MAC_SIZE_BYTES = 16
+_MAC_KEY_SIZE_BYTES = 32
 _PUT_RECORD_PREFIX = MAGIC + bytes([RECORD_VERSION, RecordKind.PUT])
 _STORED = ShardOutcome.STORED
 _PIECE_NUMBER_AND_COUNT = struct.Struct(">II")
@@ -72,6 +75,8 @@ class _LogPiece(NamedTuple):
     number: int
     total: int
     data: bytes
+    key_age: int
+    """How many rotations ago the key of its MAC was the newest."""
 
 
 class _SegmentChunk(NamedTuple):
@@ -88,7 +93,9 @@ class _SegmentChunk(NamedTuple):
 
 
 def derive_log_secret(cluster_key: bytes) -> bytes:
-    return hmac.digest(cluster_key, _SECRET_LABEL, hashlib.sha256)
+    """Return the log's MAC keys, joined: one for each cluster key, the newest first."""
+    keys = reversed(decode_keys(cluster_key))
+    return b"".join(hmac.digest(key, _SECRET_LABEL, hashlib.sha256) for key in keys)
 
 
 class LogAttachedShards:
@@ -157,6 +164,16 @@ class MetadataLog:
         self._members: list[Slot] = []
         self.flushed: dict[int, int] = {}
         """The revision of the last record that each drive has flushed, by slot."""
+
+    def follow_keys(self, chain: KeyChain) -> None:
+        """Write all further records with the chain's active key."""
+
+        def switch() -> None:
+            if chain.accepted:
+                self._secret = derive_log_secret(chain.accepted[0])
+
+        switch()
+        chain.listeners.add(switch)
 
     @property
     def drives(self) -> int:
@@ -325,7 +342,9 @@ def split_into_pieces(record: LogRecord, secret: bytes) -> list[tuple[bytes, byt
 
 
 def _compute_mac(secret: bytes, key: bytes, body: bytes) -> bytes:
-    return hashlib.blake2b(key + body, key=secret, digest_size=_MAC_SIZE_BYTES).digest()
+    return hashlib.blake2b(
+        key + body, key=secret[:_MAC_KEY_SIZE_BYTES], digest_size=_MAC_SIZE_BYTES
+    ).digest()
 
 
 def read_last_log_records(
@@ -352,12 +371,14 @@ def read_last_log_records(
             on_bad_block()
             return data
 
-    pieces: dict[bytes, dict[int, _LogPiece]] = {}
-    records: list[LogRecord] = []
-    for window in islice(_read_chunks_backward(files, root, pread), windows_max):
-        is_enough = False
+    pieces: dict[tuple[bytes, int], dict[int, _LogPiece]] = {}
+    records: list[tuple[LogRecord, _LogPiece]] = []
+    complete_ages: set[int] = set()
+    for count, window in enumerate(
+        islice(_read_chunks_backward(files, root, pread), windows_max), 1
+    ):
         for piece in _find_log_pieces(window, secret):
-            record_pieces = pieces.setdefault(piece.key, {})
+            record_pieces = pieces.setdefault((piece.key, piece.key_age), {})
             record_pieces[piece.number] = piece
             if len(record_pieces) == piece.total:
                 try:
@@ -366,12 +387,35 @@ def read_last_log_records(
                     )
                 except (LogDamaged, KeyError):
                     continue
-                records.append(record)
-                if not piece.is_copy:
-                    is_enough |= record.before <= revision or record.incarnation < incarnation
-        if is_enough:
+                records.append((record, piece))
+                if not piece.is_copy and (
+                    record.before <= revision or record.incarnation < incarnation
+                ):
+                    complete_ages.add(piece.key_age)
+        # A record with an old key may be forged, so look far enough to find one with a newer key.
+        if 0 in complete_ages or (complete_ages and count >= TAIL_WINDOWS_MAX):
             break
-    return records
+    return _without_forged_records(records)
+
+
+def _without_forged_records(found: Sequence[tuple[LogRecord, _LogPiece]]) -> list[LogRecord]:
+    """Drop the records that claim to follow a record with a newer key.
+
+    Somebody with a retired cluster key could have uploaded them as an object's data.
+    """
+    first_by_age: dict[int, tuple[TermId, int]] = {}
+    for record, piece in found:
+        if not piece.is_copy:
+            position = record.place, record.after
+            first_by_age[piece.key_age] = min(position, first_by_age.get(piece.key_age, position))
+    return [
+        record
+        for record, piece in found
+        if not any(
+            age < piece.key_age and first < (record.place, record.after)
+            for age, first in first_by_age.items()
+        )
+    ]
 
 
 def read_newest_incarnation(files: FileLayer, root: str, secret: bytes) -> int:
@@ -461,10 +505,11 @@ def _find_log_pieces(window: _SegmentChunk, secret: bytes) -> list[_LogPiece]:
         body = at + HEADER_SIZE_BYTES + record.envelope_length
         mac = window.data[body : body + _MAC_SIZE_BYTES]
         rest = window.data[body + _MAC_SIZE_BYTES : body + record.payload_length]
-        if hmac.compare_digest(mac, _compute_mac(secret, record.key, rest)):
-            number, count = _PIECE_NUMBER_AND_COUNT.unpack_from(rest)
-            is_copy = record.target == OUT_OF_ORDER_LOG_TARGET
-            pieces.append(
-                _LogPiece(record.key, is_copy, number, count, rest[_PIECE_NUMBER_AND_COUNT.size :])
-            )
+        for age, start in enumerate(range(0, len(secret), _MAC_KEY_SIZE_BYTES)):
+            if hmac.compare_digest(mac, _compute_mac(secret[start:], record.key, rest)):
+                number, count = _PIECE_NUMBER_AND_COUNT.unpack_from(rest)
+                is_copy = record.target == OUT_OF_ORDER_LOG_TARGET
+                data = rest[_PIECE_NUMBER_AND_COUNT.size :]
+                pieces.append(_LogPiece(record.key, is_copy, number, count, data, age))
+                break
     return pieces

@@ -26,6 +26,7 @@ from ops.store.clients import (
 )
 from ops.store.metadata_wait import wait_for_metadata
 from placement.errors import MetastoreUnavailable
+from placement.key_chain import KeyChain
 from placement.membership.leadership import Leadership
 from placement.membership.records import NodeRecord, join_cluster
 from placement.membership.registrar import NodeRegistrar
@@ -205,7 +206,7 @@ async def connect(
     await wait_for_metadata(topology.start, patient=True)
     await _wait_for_nodes(topology, view)
     return _build_clients(
-        CLUSTER_KEY,
+        KeyChain(CLUSTER_KEY),
         2,
         clock=process,
         randomness=process,

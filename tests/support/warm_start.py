@@ -173,12 +173,13 @@ def _load() -> None:
     import ops.processes.keeper_command
     import ops.processes.node.process
     import ops.processes.serve  # noqa: F401
-    from gateway.metadata.sealing import CLUSTER_KEY_SIZE_BYTES, SealingKey
+    from gateway.metadata.sealing import SealingKey
     from ops.build import build_id
     from ops.cli.main import build_cli_parser
     from ops.processes.roles import load_role
     from ops.text.language import languages
     from placement.codec import codec_for
+    from placement.runtime.clock import SystemRandomness
 
     for role in ("storage", "worker", "keeper", "admin", "console"):
         load_role(role)
@@ -190,7 +191,7 @@ def _load() -> None:
     build_id()
     languages()
     codec_for(4, 2)  # opens ISA-L
-    SealingKey(bytes(CLUSTER_KEY_SIZE_BYTES))  # makes OpenSSL load its algorithms
+    SealingKey(bytes(32)).seal(b"", b"", SystemRandomness())  # makes OpenSSL load its algorithms
 
 
 def _await_fork(door: socket.socket) -> None:

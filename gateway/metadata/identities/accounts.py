@@ -24,6 +24,7 @@ from gateway.metadata.identities.callers import (
 )
 from gateway.metadata.identities.credentials import CredentialFactory, digest_key_secret
 from gateway.metadata.identities.records import SessionRecord
+from gateway.metadata.identities.root_keys import digest_root_key
 from gateway.metadata.identities.sessions import SessionTokens
 from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode, encode
 from gateway.metadata.transactions import blob_groups
@@ -362,6 +363,7 @@ class Accounts:
     async def ensure_root(self, access_key: str, secret_key: str) -> AccountRecord:
         """Create or update the root account so that this is its only access key.
 
+        A rotation is not undone: nothing changes if root has the key already, or has retired it.
         Raises AccountInvalid, or AccountExists if somebody else has the access key.
         """
         _validate_account("root", "", access_key, secret_key)
@@ -386,11 +388,10 @@ class Accounts:
             else:
                 record = decode(AccountRecord, account.value)
                 identity = await self.identity(access_key)
-                if (
-                    record.access_keys == (access_key,)
-                    and identity is not None
-                    and identity.secret == secret_key
-                ):
+                is_current = identity is not None and identity.secret == secret_key
+                if is_current and access_key in record.access_keys:
+                    return record
+                if digest_root_key(access_key, secret_key) in record.retired_keys:
                     return record
                 txn, record = self._replace_root_key_txn(
                     record, account.mod_revision, access_key, secret_key

@@ -93,3 +93,6 @@ class CredentialFactory:
     def open(self, sealed: bytes, belongs_to: bytes) -> bytes:
         """Decrypt a value that `seal` encrypted. Raises SecretDecryptionFailed."""
         return self._sealing_key.open(sealed, belongs_to)
+
+    def open_token(self, sealed: bytes, belongs_to: bytes) -> tuple[bytes, int | None]:
+        return self._sealing_key.open_token(sealed, belongs_to)

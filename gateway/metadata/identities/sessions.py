@@ -8,6 +8,7 @@ import binascii
 from base64 import b64decode, urlsafe_b64encode
 from typing import NamedTuple
 
+from gateway.domain.ldap.accounts import is_ldap_user_id
 from gateway.metadata.errors import SecretDecryptionFailed
 from gateway.metadata.identities.credentials import CredentialFactory
 from gateway.metadata.identities.records import SessionRecord
@@ -15,6 +16,9 @@ from gateway.metadata.records import RecordError, decode, encode
 from gateway.s3.authentication import TEMPORARY_KEY_PREFIX
 
 TOKEN_LENGTH_MAX = 8192
+SESSION_SECONDS_MAX = 7 * 86_400
+LDAP_SESSION_SECONDS_MAX = 365 * 86_400
+_CLOCK_SKEW_SECONDS = 900
 
 
 class NewSession(NamedTuple):
@@ -86,11 +90,18 @@ class SessionTokens:
             return None
         try:
             sealed = b64decode(token.encode("ascii"), b"-_", validate=True)
-            return decode(
-                SessionRecord, self._credentials.open(sealed, _associated_data(access_key))
-            )
+            plain, retired_ms = self._credentials.open_token(sealed, _associated_data(access_key))
+            session = decode(SessionRecord, plain)
         except (SecretDecryptionFailed, RecordError, binascii.Error, ValueError):
             return None
+        return session if retired_ms is None or _may_predate(session, retired_ms) else None
+
+
+def _may_predate(session: SessionRecord, retired_ms: int) -> bool:
+    """Return whether the session can have been issued before its cluster key was retired."""
+    is_ldap = is_ldap_user_id(session.entity_id)
+    seconds = LDAP_SESSION_SECONDS_MAX if is_ldap else SESSION_SECONDS_MAX
+    return session.expires_ms <= retired_ms + (seconds + _CLOCK_SKEW_SECONDS) * 1000
 
 
 def _associated_data(access_key: str) -> bytes:

@@ -91,7 +91,7 @@ class ServeDeployment:
                 quota_bytes=space.quota_bytes if space else 0,
                 is_copied_to_drives=is_copied,
                 lost_key_file=await asyncio.to_thread(
-                    key_file_path_if_lost, directory, self._settings.cluster_key
+                    key_file_path_if_lost, directory, self._clients.key_chain.cluster_key
                 ),
             ),
             reports=reports,

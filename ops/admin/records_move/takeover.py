@@ -17,6 +17,7 @@ from ops.build import Feature
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
 from ops.rebuild.empty_database import read_seed_records
+from ops.store.cluster_settings import current_cluster_key
 from ops.store.database_records import has_buckets
 from ops.store.metadata_age import read_metadata_state
 from ops.store.session import cluster_session
@@ -86,7 +87,7 @@ async def take_over_records(
             else:
                 await database.start(revision)
         location = await read_location(etcd)
-    record = await _require_same_cluster(etcd, loader, settings.cluster_key, database)
+    record = await _require_same_cluster(etcd, loader, current_cluster_key(settings), database)
     while (location := await read_location(etcd)).phase is not MovePhase.MOVED:
         await _mark_moved(etcd, loader, location, record, database)
 

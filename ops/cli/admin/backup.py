@@ -26,8 +26,8 @@ from ops.rebuild.backup_file import (
     BackupManifest,
     write_backup,
 )
-from ops.store.cluster_settings import read_cluster_key
 from ops.store.file_owner import switch_to_directory_owner
+from ops.store.key_file import read_cluster_key
 from ops.text.units import size_text
 from placement.errors import MetastoreUnavailable
 

@@ -12,7 +12,7 @@ from ops.machine.directory import MachineDirectory
 from ops.processes.node.drives import read_cluster_id
 from ops.rebuild.backup_file import CREDENTIALS_NAME, KEY_NAME, BackupFile
 from ops.store.directory import MACHINE_NAME, lock_store, write_durably
-from placement.rpc.handshake import KEY_SIZE_BYTES
+from placement.key_chain import includes_key, is_intact_key
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ def _require_same_store(
     """Raise OperationFailed if the directory belongs to another store, or may hold another store's
     key.
 
-    A store's key never changes, so if the cluster ids match, a different key is safe to replace.
+    If the cluster ids match, a key that does not include the backup's is safe to replace.
     """
     if cluster_id is not None:
         if cluster_id.hex() != backup.manifest.cluster_id:
@@ -81,7 +81,7 @@ def _require_same_store(
             )
         return
     present = _read_file_or_empty(directory / KEY_NAME)
-    if len(present) == KEY_SIZE_BYTES and present != key:
+    if is_intact_key(present) and not (includes_key(present, key) or includes_key(key, present)):
         raise OperationFailed(
             f"{directory / KEY_NAME} differs from the backup's key, and may be the only copy of another store's"
             " key: move it away, or restore into an empty directory"
@@ -89,12 +89,12 @@ def _require_same_store(
 
 
 def _write_cluster_key(file: Path, key: bytes) -> tuple[bool, Path | None]:
-    """Write the cluster key unless the file already holds it.
+    """Write the cluster key unless the file already holds it or a newer one.
 
     Return whether it was written, and the path to which the file's previous content was saved.
     """
     present, former = _read_file_or_empty(file), None
-    if present == key:
+    if includes_key(present, key):
         return False, None
     if present:
         names = (file.with_name(f"{file.name}.replaced-{number}") for number in itertools.count(1))

@@ -84,7 +84,7 @@ def find_admin_port(url: str, directory: Path | None) -> AdminAddress:
     if named is not None and directory is None and url == URL_DEFAULT:
         _require_reachable_store(named)
     if directory is None:
-        directory = named or _require_one_store(find_running_stores())
+        directory = named or require_one_store(find_running_stores())
     try:
         credentials = load_credentials(directory)
     except ConfigError:
@@ -134,7 +134,7 @@ def _find_store_at(url: str) -> tuple[Path, str] | None:
     return None
 
 
-def _require_one_store(stores: list[Path]) -> Path:
+def require_one_store(stores: list[Path]) -> Path:
     match stores:
         case [one]:
             return one

@@ -23,7 +23,7 @@ from ops.errors import OperationFailed, RequestRejected
 from ops.health.assess import assess_health
 from ops.health.inputs import HealthInputs, ObservedDatabase
 from ops.runtime.process_metrics import ProcessMonitor
-from ops.store.cluster_settings import etcd_options, open_metadata_store
+from ops.store.cluster_settings import etcd_options, load_key_chain, open_metadata_store
 from ops.store.session import cluster_session
 from placement.errors import MetastoreDenied, MetastoreUnavailable
 from placement.membership.records import CLUSTER
@@ -96,7 +96,8 @@ async def _probe_for_metadata_outage(settings: ClusterSettings) -> Status | None
         stack.push_async_callback(etcd.close)
         database = ObservedDatabase()
         if responds := await _wait_for_quorum(etcd, clock):
-            records = open_metadata_store(etcd, settings, clock, randomness)
+            key_chain = await load_key_chain(etcd, settings)
+            records = open_metadata_store(etcd, settings, key_chain, clock, randomness)
             stack.push_async_callback(records.close)
             observer = DatabaseObserver(etcd, records, clock)
             stack.push_async_callback(observer.close)

@@ -33,7 +33,17 @@ EXAMPLES: Final = {
         ostraka up --join TOKEN --drive /mnt/d1 --drive /mnt/d2
         # Change stored settings. The prefix --no- turns a stored switch off
         ostraka up --grace 30m --no-any-region""",
-    "invite": "ostraka invite",
+    "invite": """
+        ostraka invite
+        # Take back every token that this machine has issued
+        ostraka invite --revoke all""",
+    "admin secrets rotate-root-keys": """
+        ostraka admin secrets rotate-root-keys
+        # Once all clients have the new keys
+        ostraka admin secrets rotate-root-keys --finish""",
+    "admin secrets rotate-cluster-key": "ostraka admin secrets rotate-cluster-key --export new.key",
+    "admin secrets rotate-ca": "ostraka admin secrets rotate-ca",
+    "admin secrets lock-out": "ostraka admin secrets lock-out m3 --export new.key",
     "leave": "ostraka leave",
     "root-keys": "ostraka root-keys",
     "node": f"ostraka node --drive '/mnt/d{{1...4}}' --listen 10.0.0.1:9100 {_ETCD_OPTIONS}",

@@ -27,6 +27,7 @@ from ops.machine.etcd.program import read_etcd_version, run_etcd
 from ops.processes.forks import fork
 from ops.processes.output import is_json_log, print_error
 from ops.processes.sockets import listening_socket
+from ops.store.directory import write_durably
 from placement.metastore.etcd.versions import parse_major_minor
 from placement.rpc.handshake import format_address
 from placement.runtime.clock import SystemClock
@@ -95,6 +96,9 @@ def _prepare_member_start(
         gate.close(SystemClock().now_ns())
     else:
         gate.open()  # there is no data to verify, or no member to compare it with
+    # etcd reads its CAs only when it starts. A full disk delays only a rotation.
+    with contextlib.suppress(OSError):
+        write_durably(directory.loaded_ca, directory.ca_certificate.read_bytes())
     # The initial check fails if any one peer differs, so a damaged member could keep both healthy ones from
     # starting. After such a failure the member starts behind the gate, and the majority decides.
     return [

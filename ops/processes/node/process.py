@@ -124,7 +124,8 @@ async def _serve_node(
     clock, randomness = SystemClock(), SystemRandomness()
     cluster_id = await read_cluster_id(options.drives)
     stores = await open_cluster(options.cluster, clock, randomness, cluster_id=cluster_id)
-    membership, metastore, cluster = stores
+    membership, metastore, cluster, follower = stores
+    key = ClusterKey(follower.chain)
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(stores.close)
         name = node_name(options.host, options.listen_port)
@@ -144,14 +145,16 @@ async def _serve_node(
             **build_node_rpc_handlers(node),
             NodeVerb.ADOPT: build_adopt_drive_handler(node, membership, name, cluster.cluster_id),
             NodeVerb.WAIT_FOR_TROUBLE: partial(_send_heartbeats_while_healthy, node),
-            NodeVerb.STATS: build_stats_handler(node, options.advertise_host, run, clock),
+            NodeVerb.STATS: build_stats_handler(
+                node, options.advertise_host, run, clock, key.chain
+            ),
         }
         server = RpcServer(verbs, name=node_server_name(name))
         stack.push_async_callback(server.close)
         stack.callback(node.trouble.close)
-        record = _node_record(options, await _listen(server, options), run, clock)
+        record = _node_record(options, await _listen(server, options, key), run, clock)
         server.name = node_server_name(record.name)  # the port may have been chosen just now
-        await _listen_on_local_socket(server, options.cluster, record.address)
+        await _listen_on_local_socket(server, options.cluster, record.address, key)
         age = RollbackDetector(
             metastore, cluster.cluster_id, node.reports, node.is_in_place, clock, randomness
         )
@@ -204,9 +207,8 @@ async def _send_heartbeats_while_healthy(node: Node, request: Request) -> None:
     request.end()
 
 
-async def _listen(server: RpcServer, options: NodeOptions) -> int:
+async def _listen(server: RpcServer, options: NodeOptions, key: ClusterKey) -> int:
     """Open the node's port and return its number. Raises OperationFailed."""
-    key = ClusterKey(options.cluster.cluster_key)
     plain_verbs = PLAIN_VERBS if options.plain_shard_transfers else ()
     try:
         return await server.listen_tcp(
@@ -267,13 +269,13 @@ async def _unregister_and_drain(
 
 
 async def _listen_on_local_socket(
-    server: RpcServer, cluster: ClusterSettings, address: str
+    server: RpcServer, cluster: ClusterSettings, address: str, key: ClusterKey
 ) -> None:
     """Under `ostraka up`, let the machine's own gateway and keeper connect without TLS."""
     if cluster.machine_directory:
         name = local_socket_name(cluster.machine_directory, address)
         try:
-            await server.listen_local(name, ClusterKey(cluster.cluster_key))
+            await server.listen_local(name, key)
         except OSError as error:
             log.warning("cannot open the local socket, so this machine uses TCP: %s", error)
 

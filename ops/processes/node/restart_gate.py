@@ -6,7 +6,6 @@ The rules are in `ops.health.stopping`.
 import asyncio
 import logging
 import math
-import ssl
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -26,15 +25,15 @@ from ops.health.stopping.evidence import StopEvidence, gather_stop_evidence
 from ops.health.stopping.verdict import why_node_must_not_stop, why_rollout_must_wait
 from ops.keeper.job_status import read_job_statuses
 from ops.keeper.repair.node_runs import NodeProcessIds
-from ops.store.cluster_settings import node_endpoint, node_tls_context
+from ops.store.cluster_settings import load_key_chain, node_endpoint, node_tls_context
 from ops.store.map_store import MapStore
 from placement.cluster_map import DriveState, MapDrive
 from placement.errors import MetastoreUnavailable, PeerUnavailable
-from placement.membership.records import NodeRecord
 from placement.membership.registrar import NodeRegistrar
 from placement.membership.view import MembershipView
 from placement.metastore.interface import Metastore
 from placement.rpc.client import RpcClient
+from placement.rpc.handshake import TcpEndpoint
 from placement.runtime.clock import Clock
 from storage_node.interface import LOST, READABLE, DriveCondition, DriveReport
 from storage_node.node import Node
@@ -165,12 +164,13 @@ class RestartGate:
             return {}
         names = sorted({one.node for one in in_use} & members.nodes.keys())
         tls = node_tls_context(self._settings)
-        reports = await asyncio.gather(*(self._query_traffic(members.nodes[n], tls) for n in names))
+        keys = await load_key_chain(self._membership, self._settings)
+        endpoints = (node_endpoint(members.nodes[name], keys, tls) for name in names)
+        reports = await asyncio.gather(*map(self._query_traffic, endpoints))
         return {name: one for name, one in zip(names, reports, strict=True) if one is not None}
 
-    async def _query_traffic(self, record: NodeRecord, tls: ssl.SSLContext) -> NodeTraffic | None:
+    async def _query_traffic(self, endpoint: TcpEndpoint) -> NodeTraffic | None:
         """Query a node's traffic. Return None if its release is too old to report that."""
-        endpoint = node_endpoint(record, self._settings.cluster_key, tls)
         rpc = await RpcClient.connect(
             endpoint, name=COMMAND_ROLE, timeout_seconds=PEER_CONNECT_TIMEOUT_SECONDS
         )

@@ -14,6 +14,7 @@ from ops.build import (
 )
 from ops.health.node_traffic import NodeTraffic
 from ops.store.empty_directories import EmptyDirectoryFinder
+from placement.key_chain import KeyChain
 from placement.rpc.server import Request, RpcServer
 from placement.runtime.clock import Clock
 from storage_node.node import Node
@@ -28,10 +29,11 @@ class _Client(NamedTuple):
     build: str
     has_database: bool
     machine: str
+    lacks_key: bool
 
 
 def build_stats_handler(
-    node: Node, own_host: str, run: bytes, clock: Clock
+    node: Node, own_host: str, run: bytes, clock: Clock, key_chain: KeyChain
 ) -> Callable[[Request], Awaitable[None]]:
     """Return the `STATS` handler. It also reports on the connected gateways, which are not
     registered anywhere else.
@@ -57,6 +59,8 @@ def build_stats_handler(
             "run": run.hex(),
             "clients": sorted({(name, one.build) for name, one in clients}),
             "clients_without_database": [name for name, one in clients if not one.has_database],
+            "key_id": key_chain.newest_id,
+            "clients_without_key": [name for name, one in clients if one.lacks_key],
             "empty_directories": msgspec.to_builtins(empty),
             "traffic": msgspec.to_builtins(traffic),
         }
@@ -76,4 +80,11 @@ def _iter_connected_clients(server: RpcServer) -> Iterator[_Client]:
         if role and role != COMMAND_ROLE:
             kind = "keeper" if role.startswith("keeper") else _GATEWAY_CLIENT_KIND
             host, has_database = connection.protocol.peer_host, role.endswith(DATABASE_ROLE_SUFFIX)
-            yield _Client(kind, host, build, has_database, machine_of_role(role))
+            yield _Client(
+                kind,
+                host,
+                build,
+                has_database,
+                machine_of_role(role),
+                connection.protocol.peer_lacks_key,
+            )

@@ -10,6 +10,7 @@ import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.errors import MetadataError
+from gateway.metadata.identities.root_keys import digest_root_key
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from ops.config.process_settings import ProcessSettings
@@ -35,11 +36,13 @@ from ops.rebuild.embedded.survey import lock_and_inspect_drives
 from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessMonitor
 from ops.runtime.verbs import StorageVerb
 from ops.store.directory import StoreDirectoryError, upgrade_marker_format
+from ops.store.key_follower import KeyFollower
 from ops.store.serve_map import next_map, out_or_drained_slots
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import MetastoreUnavailable
 from placement.hashing import partition_of
 from placement.ids import BlobId, Slot
+from placement.key_chain import KeyChain
 from placement.metastore.interface import Metastore, Put
 from placement.metastore.rpc_handlers import serve_metastore
 from placement.metastore.sqlite.commit_log import TermId
@@ -105,7 +108,9 @@ async def _open_and_serve(
         drives = StoreDrives(settings, owner, node, clock)
         mark_writer = MetadataRevisionRecorder(settings.cluster_id, incarnation, owner, node)
         speed_watch = follow_recovery_speed(owner, node)
+        keys = KeyFollower(owner, settings.cluster_key, settings.cluster_key_file)
         try:
+            await keys.load()
             if survey.is_chosen or held is not None or _has_lost_shards(cluster_map, node):
                 await owner.discard_history()  # the drives' snapshot cannot be continued
             cluster_map = await _update_map(settings, maps, node, cluster_map, removed)
@@ -118,7 +123,9 @@ async def _open_and_serve(
                 cluster_map,
                 TermId(incarnation, clock.now_ms()),
                 admission.run_id,
+                keys.chain,
             )
+            await keys.start()
             admission.flushed = drives.metadata_log.flushed
             clear_metadata_choice(settings, survey)
             watch = ProcessMonitor("storage").start()
@@ -134,6 +141,7 @@ async def _open_and_serve(
             await server.close()
             await mark_writer.finish()
         finally:
+            await keys.close()
             await speed_watch.close()
             await drives.close()
             await owner.close()  # the drives must still be open for its last log records
@@ -220,6 +228,7 @@ async def _start_metadata_log(
     cluster_map: ClusterMap,
     place: TermId,
     run: bytes,
+    key_chain: KeyChain,
 ) -> MetadataLog:
     """Start writing the metadata log to the drives. Raises OperationFailed."""
     copies = required_log_copy_count(cluster_map)
@@ -229,6 +238,7 @@ async def _start_metadata_log(
         metadata_log = MetadataLog(
             node, derive_log_secret(settings.cluster_key), copies, len(cluster_map.drives), run
         )
+        metadata_log.follow_keys(key_chain)
         # Mark them before the last batch is logged again. Afterwards no start would know these
         # blobs.
         await _request_repair(owner, cluster_map, unsure)
@@ -335,4 +345,12 @@ async def _ensure_root_account(settings: ProcessSettings, owner: Metastore) -> N
         sealing_key=SealingKey(settings.cluster_key),
     )
     with convert_errors(MetadataError, to=OperationFailed):
-        await metadata.accounts.ensure_root(settings.root_access_key, settings.root_secret_key)
+        root = await metadata.accounts.ensure_root(
+            settings.root_access_key, settings.root_secret_key
+        )
+    if digest_root_key(settings.root_access_key, settings.root_secret_key) in root.retired_keys:
+        log.warning(
+            "the configured root key %s is ignored, because a rotation has replaced it with %s",
+            settings.root_access_key,
+            root.access_keys[0],
+        )

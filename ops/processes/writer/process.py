@@ -17,9 +17,10 @@ from ops.keeper.writer_reports import WriterReport, writer_report_key
 from ops.processes.output import set_log_role
 from ops.processes.writer.election import WriterElection, WriterTerm, release
 from ops.processes.writer.options import WriterSettings
-from ops.store.cluster_settings import join_etcd
+from ops.store.cluster_settings import follow_cluster_keys, join_etcd
 from ops.store.metadata_age import build_deletion_hold
 from placement.errors import MetastoreUnavailable, PlacementError
+from placement.key_chain import KeyChain
 from placement.membership.leadership import Leadership
 from placement.membership.location import read_location
 from placement.membership.records import NodeRecord, encode
@@ -67,9 +68,11 @@ async def run_writer(
 
 async def _join_and_run(cluster: ClusterSettings, settings: WriterSettings, name: str) -> None:
     etcd, _ = await join_etcd(cluster, SystemClock(), SystemRandomness())
+    follower = await follow_cluster_keys(etcd, cluster)
     try:
-        await WriterProcess(cluster, settings, name, etcd).run()
+        await WriterProcess(cluster, settings, name, etcd, follower.chain).run()
     finally:
+        await follower.close()
         await etcd.close()
 
 
@@ -82,12 +85,14 @@ class WriterProcess:
         settings: WriterSettings,
         name: str,
         etcd: EtcdMetastore,
+        key_chain: KeyChain,
     ) -> None:
         assert cluster.database is not None
         self._cluster = cluster
         self._settings = settings
         self._name = name
         self._etcd = etcd
+        self._key_chain = key_chain
         self._clock, self._randomness = SystemClock(), SystemRandomness()
         self._database = PostgresDatabase(cluster.database)
         self._election = WriterElection(etcd, name, self._clock)
@@ -192,7 +197,7 @@ class WriterProcess:
 
     async def _listen(self, server: RpcServer) -> NodeRecord:
         """Open the writer's port and return the record of its address. Raises OperationFailed."""
-        settings, key = self._settings, ClusterKey(self._cluster.cluster_key)
+        settings, key = self._settings, ClusterKey(self._key_chain)
         listen_host, host = await asyncio.to_thread(settings.find_hosts, self._cluster.etcd)
         try:
             port = await server.listen_tcp(

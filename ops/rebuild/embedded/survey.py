@@ -10,6 +10,7 @@ import os
 import sqlite3
 import threading
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,6 +23,10 @@ from ops.rebuild.embedded.lineage_choice import describe_divergence, read_choice
 from ops.store.directory import StoreDirectory, cluster_key_recovery_advice
 from ops.store.drive_probe import run_on_drives
 from placement.errors import MetastoreUnavailable
+from placement.key_chain import KeyChain
+from placement.membership.records import MembershipError
+from placement.membership.records import decode as decode_membership
+from placement.membership.rotation import KEY_ROTATION, KeyRotation
 from placement.metastore.sqlite.commit_log import LogRecord
 from placement.metastore.sqlite.lineage import (
     HistoryPosition,
@@ -110,7 +115,9 @@ def lock_and_inspect_drives(
     ):
         paths[own] = str(directory)
     try:
-        if not any(one.records for one in found.values()):
+        logged = [record for one in found.values() for record in one.records]
+        _reject_retired_key(directory, cluster_id, cluster_key, logged)
+        if not logged:
             is_disputed = isinstance(reconcile_copies(list(paths), redundancy), MetadataConflict)
             _reject_wrong_key(directory, cluster_key, list(found), is_disputed=is_disputed)
         agreement, is_chosen = _choose_copies(directory, paths, redundancy)
@@ -159,6 +166,36 @@ def inspect_stopped_store(directory: StoreDirectory) -> StoreInspection:
     return survey
 
 
+def _reject_retired_key(
+    directory: Path, cluster_id: bytes, cluster_key: bytes, logged: Sequence[LogRecord]
+) -> None:
+    """Raise OperationFailed if the store has switched to a key that `cluster_key` lacks.
+
+    The log after the switch would be invisible, and the drives would look outdated.
+    """
+
+    def is_retired_by(value: bytes) -> bool:
+        chain = KeyChain(cluster_key)
+        with suppress(MembershipError):  # the record is missing or damaged
+            chain.update(cluster_key, decode_membership(KeyRotation, value).use)
+        return not chain.accepted
+
+    def is_retired_in_file(*, verifies: bool) -> bool:
+        state = _read_metadata_log_position(
+            directory, cluster_id, verifies=verifies, key=KEY_ROTATION
+        )
+        return state is not None and is_retired_by(state.value)
+
+    changes = (put.value for record in logged for put in record.puts if put.key == KEY_ROTATION)
+    if any(map(is_retired_by, changes)) or (
+        is_retired_in_file(verifies=False) and is_retired_in_file(verifies=True)
+    ):
+        raise OperationFailed(
+            f"the store's key was rotated, and {directory / 'cluster.key'} is not the newest one: "
+            "replace it with the file that the last rotation exported"
+        )
+
+
 def _reject_wrong_key(
     directory: Path, cluster_key: bytes, drives: Sequence[str], *, is_disputed: bool
 ) -> None:
@@ -182,7 +219,7 @@ def _reject_wrong_key(
     if is_given:
         raise OperationFailed(
             "the given cluster key is not the key of the store on these drives: give the store's "
-            "original key"
+            "newest key"
         )
     raise OperationFailed(
         f"{key_file} is damaged or belongs to another store: {cluster_key_recovery_advice(directory)}"
@@ -219,7 +256,7 @@ def _derive_log_redundancy(
 
 
 def _read_metadata_log_position(
-    directory: Path, cluster_id: bytes, *, verifies: bool
+    directory: Path, cluster_id: bytes, *, verifies: bool, key: bytes = keys.LINEAGE
 ) -> MetadataFileState | None:
     """Read the log position of DIR's metadata file, or return None if it cannot be read.
 
@@ -228,7 +265,7 @@ def _read_metadata_log_position(
     try:
         return read_file_state(
             str(directory / "metadata" / "metadata.sqlite"),
-            keys.LINEAGE,
+            key,
             cluster_id,
             verifies=verifies,
         )

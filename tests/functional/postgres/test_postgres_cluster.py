@@ -3,9 +3,11 @@
 import asyncio
 import os
 import re
+import shutil
 import signal
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +22,7 @@ from tests.support.doubles.certificates import certificate_for_loopback, documen
 from tests.support.local_cluster import LocalCluster, Member, descendants, etcd_binary, free_ports
 from tests.support.machines import Machine, killed_at_the_end, new_machines, start_cluster
 from tests.support.postgres_process import USER, PostgresCluster, require_postgres
+from tests.support.rotations import run_secrets
 from tests.support.signals import suspend
 from tests.support.waiting import eventually
 
@@ -298,3 +301,33 @@ def test_machines_that_join_inherit_the_database(tmp_path, postgres):
                 machine.await_output("ready http://")
                 assert postgres.password not in machine.output
             assert s3.get_object(Bucket=BUCKET, Key="through-up")["Body"].read() == b"1"
+
+
+@pytest.mark.faults
+def test_cluster_key_is_rotated_under_load(tmp_path: Path, postgres: PostgresCluster) -> None:
+    with running_cluster(tmp_path, postgres) as (cluster, s3):
+        gateway, export = cluster.members["gateway1"], tmp_path / "new.key"
+        gateway_key = shutil.copy(cluster.key_file, tmp_path / "gateway.key")
+        gateway.kill()
+        gateway.environment = {**gateway.environment, "OSTRAKA_CLUSTER_KEY_FILE": str(gateway_key)}
+        gateway.start()
+        cluster.await_ready()
+        rotate = partial(
+            run_secrets,
+            None,
+            "rotate-cluster-key",
+            "--export",
+            export,
+            environment=cluster._environment_of("admin"),
+        )
+        with Clients(s3, "load", 1) as clients:
+            assert "finished: node host1" in rotate("--wait", "1s", status=1).output
+            shutil.copy(export, cluster.key_file)
+            assert "gateway at 127.0.0.1 lacks" in rotate("--wait", "3s", status=1).output
+            shutil.copy(export, gateway_key)
+            rotate()
+            clients.await_progress()
+        assert clients.errors == []
+        os.kill(writer_pid(cluster.members["keeper"]), signal.SIGKILL)
+        cluster.put("afterwards")
+        cluster.check_objects(except_under="load")

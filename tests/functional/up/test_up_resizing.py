@@ -48,6 +48,8 @@ def test_drives_and_machines_are_added_and_removed_under_load(machines):
         left = warm_start.run(["leave", "--dir", str(leaver.state)], CLEAN_ENVIRONMENT, 400)
         assert left.returncode == 0, left.stdout + left.stderr
         assert leaver.process.wait(60) == 0
+        kept = {file.name for file in leaver.state.rglob("*") if file.is_file()}
+        assert kept == {"machine.json", "state.json", "etcd.members", "etcd.members.json", "left"}
     staying = [first, third, newcomer]
     assert shards_by_path(first).keys() == {str(drive) for m in staying for drive in m.drives}
     eventually(lambda: voter_ids(first).keys() == {"m1", "m3", "m4"}, 60)

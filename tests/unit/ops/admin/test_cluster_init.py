@@ -2,6 +2,7 @@
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -24,7 +25,7 @@ async def test_init_timeout_reports_the_missing_drives(monkeypatch: pytest.Monke
     metastore = MemoryMetastore(SystemClock())
 
     async def opened(*_: Any) -> ClusterStores:
-        return ClusterStores(metastore, metastore, None)  # type: ignore[arg-type]
+        return ClusterStores(metastore, metastore, None, AsyncMock())  # type: ignore[arg-type]
 
     monkeypatch.setattr(cluster_admin, "open_cluster", opened)
     registrar = NodeRegistrar(metastore, node(), SystemClock())
@@ -70,7 +71,7 @@ async def test_drives_with_data_get_a_new_map_only_with_discard_data(
     metastore = MemoryMetastore(SystemClock())
 
     async def opened(*_: Any) -> ClusterStores:
-        return ClusterStores(metastore, metastore, None)  # type: ignore[arg-type]
+        return ClusterStores(metastore, metastore, None, AsyncMock())  # type: ignore[arg-type]
 
     async def stays_open() -> None:
         pass

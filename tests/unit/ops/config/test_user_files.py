@@ -33,7 +33,8 @@ from ops.config.sign_in_file import read_sign_in_file
 from ops.config.vault_file import read_vault_file
 from ops.console.sign_in import OidcSignInFlow
 from ops.processes.console_command import _read_session_key
-from ops.store.cluster_settings import cluster_settings, read_cluster_key
+from ops.store.cluster_settings import cluster_settings
+from ops.store.key_file import read_cluster_key
 from placement.runtime.tls import TlsFiles, client_context, server_context
 from tests.support.etcd_operator import write_certificates
 

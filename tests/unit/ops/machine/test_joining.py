@@ -53,7 +53,7 @@ def join_once(
     """Start a join server, send it one request and return the response."""
 
     async def exchange() -> JoinResponse:
-        door = JoinServer(directory, SystemClock(), admit)
+        door = JoinServer(directory, SystemClock(), admit, admit)
         await door.open("127.0.0.1", settings.internal_port("join"))
         try:
             return await asyncio.to_thread(
@@ -91,7 +91,7 @@ def test_machine_with_an_outdated_member_list_updates_it_from_a_token(
     messages: list[str] = []
 
     async def exchange(token: str) -> list[str]:
-        door = JoinServer(directory, SystemClock(), admit)
+        door = JoinServer(directory, SystemClock(), admit, admit)
         await door.open("127.0.0.1", settings.internal_port("join"))
         try:
             await asyncio.to_thread(refresh_etcd_members, away, known, token, messages.append)

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from ops.config.process_settings import DriveEntry, ProcessSettings
@@ -26,6 +27,7 @@ from ops.store.directory import StoreDirectory
 from ops.store.serve_map import next_map
 from placement.errors import MetastoreFull
 from placement.ids import DriveId, Slot
+from placement.key_chain import KeyChain, encode_keys
 from placement.metastore.interface import KeyValue, Put, Txn
 from placement.metastore.sqlite import commits as sqlite_commits
 from placement.metastore.sqlite.checkpoints import checkpoint
@@ -387,3 +389,16 @@ def test_only_members_of_the_log_count_as_missing_or_as_present():
     assert lacks("cdef") == 0
     assert lacks("defg") == 1, "g is present, but has none of the records"
     assert lacks("cdef", revision=2) == 1, "g may have the records that are missing"
+
+
+async def test_retired_key_cannot_extend_the_log(store: Store) -> None:
+    new = b"n" * 32
+    async with store.served() as log:
+        for number, key in enumerate((KEY, KEY, new, new, KEY)):
+            log.follow_keys(KeyChain(key))
+            appended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+            put = KeyValue(b"k", os.urandom(10_000), number + 1, number + 1, 1)
+            log.append(LogRecord(1, 5, number, number + 1, 1, [put]), (), appended.set_result)
+            assert await appended
+    store.settings = msgspec.structs.replace(store.settings, cluster_key=encode_keys((KEY, new)))
+    assert store.revisions() == [1, 2, 3, 4]

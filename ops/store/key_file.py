@@ -1,0 +1,39 @@
+"""Reads the file with the cluster key."""
+
+from contextlib import suppress
+from pathlib import Path
+
+from placement.key_chain import (
+    CHAIN_PREFIX,
+    KEY_SIZE_BYTES,
+    decode_keys,
+    includes_key,
+    is_intact_key,
+)
+from placement.runtime.user_files import UserFileError, read_binary_file, read_key_file
+from placement.runtime.user_text import TextError, decode_text
+
+
+def read_cluster_key(path: Path) -> bytes:
+    """Return the cluster key in a file, even if an editor has saved it. Raises UserFileError."""
+    line = b""
+    with suppress(TextError):  # a store's first key is binary
+        line = "".join(decode_text(read_binary_file(path)).split()).encode() + b"\n"
+    if not line.startswith(CHAIN_PREFIX):
+        return read_key_file(path, KEY_SIZE_BYTES)
+    if not is_intact_key(line):
+        raise UserFileError(path, "the key is incomplete or damaged. Copy the whole line again")
+    return line
+
+
+def reread_cluster_key(file: str, known: bytes) -> bytes:
+    """Return the key in `file` if a rotation has put it there since `known` was read, or else `known`.
+
+    A process keeps working with the known key if its file is lost, damaged or rolled back.
+    """
+    with suppress(UserFileError):
+        found = read_cluster_key(Path(file)) if file else known
+        # An abandoned rotation may have left a key in `known` that its successor does not include.
+        if includes_key(found, decode_keys(known)[0]) and not includes_key(known, found):
+            return found
+    return known
