@@ -166,7 +166,7 @@ class AuditLog:
                 at_ns=self._clock.now_ns(),
                 source="admin",
                 remote=remote,
-                requester=requester if status not in (401, 403) else "",
+                requester=requester,
                 access_key=access_key,
                 operation=operation,
                 identity=identity,

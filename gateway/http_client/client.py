@@ -361,6 +361,15 @@ class _ConnectionPool:
             self._idle.pop()[1].close()
 
 
+def is_secure_url(url: str) -> bool:
+    """Return whether a URL is safe for secrets, because it uses HTTPS or a loopback address."""
+    try:
+        parts = urlsplit(url)
+        return bool(parts.hostname) and (parts.scheme == "https" or is_loopback_http(parts))
+    except ValueError:
+        return False
+
+
 def is_loopback_http(url: SplitResult) -> bool:
     """Return whether a URL is plain HTTP to this host, so secrets need no encryption."""
     host = url.hostname or ""

@@ -42,6 +42,12 @@ class ActionCall:
     http_context: CallHttpContext | None = None
     action_name: str = ""
     """Decides which parameters policy conditions see."""
+    operator: Principal | None = None
+
+    @property
+    def signer(self) -> Principal:
+        """The principal who signed the request, even if it acts as an account's root."""
+        return self.operator or self.principal
 
     @property
     def identities(self) -> Identities:

@@ -20,10 +20,12 @@ from gateway.iam.sts import (
 )
 from gateway.ldap.administration import NOT_CONFIGURED_MESSAGE
 from gateway.ldap.errors import DirectoryError
+from gateway.metadata.identities.admin_grants import read_admin_grants
 from gateway.metadata.identities.callers import ldap_user_arn
 from gateway.metadata.identities.ldap_records import read_user_attachments
 from gateway.metadata.keys import ROOT_ACCOUNT_ID
 from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.message import Provenance
 
 SIGN_IN_ACTION: Final = "AssumeRoleWithLDAPIdentity"
 SIGN_IN_METHODS_ACTION: Final = "GetSignInMethods"
@@ -50,6 +52,8 @@ async def _assume_role_with_ldap_identity(call: ActionCall) -> ActionResult:
         raise IamError(IamErrorCode.VALIDATION, "LDAPUsername must be printable text.")
     policy = pack_minio_session_policy(call)
     seconds = form.number("DurationSeconds", iam.SESSION_SECONDS_MIN, _SESSION_SECONDS_MAX)
+    # Read the grants first, so that settings from before a grant never lead to its rights.
+    admins = await read_admin_grants(metadata.metastore)
     settings = await metadata.ldap.read_settings()
     if settings is None:
         raise IamError(IamErrorCode.INVALID_INPUT, NOT_CONFIGURED_MESSAGE)
@@ -62,7 +66,8 @@ async def _assume_role_with_ldap_identity(call: ActionCall) -> ActionResult:
             "The LDAP directory cannot verify this user now. Try again, or ask an administrator.",
         ) from None
     attachments = await read_user_attachments(metadata.metastore, user.dn, user.groups)
-    if all(each.is_for_earlier_entry(user.entry_id) for each in attachments):
+    grant_ids = admins.ids_for_user(user.user_id, user.groups)
+    if not grant_ids and all(each.is_for_earlier_entry(user.entry_id) for each in attachments):
         raise IamError(
             IamErrorCode.ACCESS_DENIED,
             f"No policy is attached to {user.dn} or its groups. Ask an administrator for access.",
@@ -73,6 +78,7 @@ async def _assume_role_with_ldap_identity(call: ActionCall) -> ActionResult:
         seconds or _SESSION_SECONDS_DEFAULT,
         policy=policy,
         requester=ldap_user_arn(user.name),
+        provenance=Provenance(grant_ids=grant_ids),
     )
     await metadata.ldap.save_user(user, session.expires_ms)
     return {"Credentials": credentials_element(session)}

@@ -10,10 +10,15 @@ from gateway.iam.responses import ActionResult
 from gateway.iam.users import OPERATOR_ACTIONS
 from gateway.metadata.identities.callers import root_principal
 from gateway.metadata.store import Metadata
+from gateway.s3.message import Principal
 
 
 async def run_operator_action(
-    metadata: Metadata, account: str, name: str, parameters: Mapping[str, str]
+    metadata: Metadata,
+    account: str,
+    name: str,
+    parameters: Mapping[str, str],
+    operator: Principal | None = None,
 ) -> ActionResult | None:
     """Run an IAM action as the root of the account with this name or ID.
 
@@ -24,4 +29,6 @@ async def run_operator_action(
         raise IamError(IamErrorCode.INVALID_ACTION, f"{name[:128]} is not a supported IAM action.")
     record = await metadata.accounts.get_by_name_or_id(account)
     principal = root_principal(record, "")
-    return await action.handle(ActionCall(metadata, principal, IamForm(dict(parameters))))
+    return await action.handle(
+        ActionCall(metadata, principal, IamForm(dict(parameters)), operator=operator)
+    )

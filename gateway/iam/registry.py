@@ -4,6 +4,7 @@ from typing import Final
 
 from gateway.iam import (
     groups,
+    key_last_used,
     ldap_identity,
     policies,
     policy_entities,
@@ -23,6 +24,7 @@ ACTIONS: Final[dict[str, IamAction]] = {
     action.name: action
     for action in (
         *users.ACTIONS,
+        *key_last_used.ACTIONS,
         *groups.ACTIONS,
         *roles.ACTIONS,
         *policies.ACTIONS,

@@ -124,12 +124,16 @@ class IamService:
         self, request: S3Request, http: HttpRequest, service: str
     ) -> tuple[Principal, IamForm]:
         claim = sigv4.parse_header(request, self._context.region, service=service)
-        principal, _, body = await read_signed_body(self._context, claim, request, http)
+        principal, _, body = await read_signed_body(self._context, claim, request, http, service)
         return principal, parse_form(body)
 
 
 async def read_signed_body(
-    context: Context, claim: sigv4.UnverifiedSigV4Signature, request: S3Request, http: HttpRequest
+    context: Context,
+    claim: sigv4.UnverifiedSigV4Signature,
+    request: S3Request,
+    http: HttpRequest,
+    service: str = "s3",
 ) -> tuple[Principal, str, bytes]:
     """Read the body, verify the signature over it, and return (principal, secret key, body)."""
     http.access_key = claim.access_key
@@ -140,6 +144,7 @@ async def read_signed_body(
     signed = msgspec.structs.replace(claim, signed_payload=hashlib.sha256(body).hexdigest())
     signed.verify(secret, context.clock.machine_ns() / _NANOSECONDS_PER_SECOND)
     http.principal = principal
+    context.metadata.key_uses.note(principal, service)
     return principal, secret, body
 
 

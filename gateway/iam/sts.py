@@ -26,6 +26,7 @@ from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import load_trust_policy, pack_policy
 from gateway.metadata.identities.sessions import NewSession
 from gateway.s3.headers import format_iso8601
+from gateway.s3.message import Provenance
 
 _CHECKED_ACTIONS_MAX: Final = 32
 """Maximum number of permissions that a caller can test with the GetCallerIdentity extension."""
@@ -93,6 +94,7 @@ def issue_role_session(
     seconds_max: int,
     name: str,
     policy: bytes,
+    provenance: Provenance,
     ends_ms: int = 0,
     requester: str = "",
 ) -> ActionResult:
@@ -118,6 +120,7 @@ def issue_role_session(
         policy=policy,
         ends_ms=ends_ms,
         requester=requester,
+        provenance=provenance,
     )
     return {
         "Credentials": credentials_element(session),
@@ -150,6 +153,11 @@ async def _caller_key_expiry_ms(call: ActionCall) -> int:
     if principal.session is not None:
         return principal.session.ends_ms
     return await call.metadata.accounts.key_expiry_ms(principal.access_key)
+
+
+def _inherit_provenance(call: ActionCall) -> Provenance:
+    """Let a new session be revoked with the caller's key. Admin rights are never inherited."""
+    return Provenance(call.principal.provenance.revocations)
 
 
 async def _get_caller_identity(call: ActionCall) -> ActionResult:
@@ -203,6 +211,7 @@ async def _get_session_token(call: ActionCall) -> ActionResult:
         seconds,
         ends_ms=await _caller_key_expiry_ms(call),
         requester=principal.requester,
+        provenance=_inherit_provenance(call),
         source_key=principal.access_key,
         source_digest=principal.secret_digest,
     )
@@ -227,6 +236,7 @@ async def _issue_minio_session(call: ActionCall) -> ActionResult:
         policy=policy,
         ends_ms=await _caller_key_expiry_ms(call),
         requester=call.principal.requester,
+        provenance=_inherit_provenance(call),
     )
     return {"Credentials": credentials_element(session)}
 
@@ -273,6 +283,7 @@ async def _assume_role(call: ActionCall) -> ActionResult:
         policy=policy,
         ends_ms=await _caller_key_expiry_ms(call),
         requester=call.principal.requester,
+        provenance=_inherit_provenance(call),
     )
 
 

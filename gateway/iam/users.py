@@ -14,6 +14,7 @@ from gateway.iam.request_form import missing_parameter_error
 from gateway.iam.response_elements import entity_element, key_element, paginate
 from gateway.iam.responses import ActionResult, EntryMap
 from gateway.metadata.identities import grants
+from gateway.metadata.identities.admin_grants import read_admin_grants
 from gateway.metadata.identities.key_holders import find_key_holder
 from gateway.metadata.identities.policies import pack_policy
 from gateway.metadata.identities.records import draft_iam_record
@@ -64,6 +65,14 @@ async def _get_user(call: ActionCall) -> ActionResult:
     }
 
 
+async def _rename_user(call: ActionCall) -> None:
+    """Rename a user. A granted user must not take a name for which root's scripts hand out keys."""
+    admins = await read_admin_grants(call.metadata.metastore)
+    if admins.grants and admins.ids_for_user((await call.find(USER)).record.unique_id):
+        admins.require_administrator(call.signer, "rename an administrator or observer")
+    await rename_entity(USER, call)
+
+
 async def _get_account_summary(call: ActionCall) -> ActionResult:
     counts = await call.identities.counts(call.account_id)
     return {
@@ -104,7 +113,7 @@ def target_user_name(call: ActionCall) -> str | None:
     return name or call.principal.user or None
 
 
-def _parse_access_key_id(call: ActionCall) -> str:
+def parse_access_key_id(call: ActionCall) -> str:
     return call.form.required(
         "AccessKeyId", length_max=_ACCESS_KEY_LENGTH_MAX, length_min=3, pattern=iam.NAME_PATTERN
     )
@@ -160,6 +169,7 @@ async def _create_key(call: ActionCall) -> ActionResult:
         target_user_name(call),
         _parse_imported_key(call),
         _parse_expiration_ms(call),
+        by=call.signer,
     )
     return {
         "AccessKey": {
@@ -181,7 +191,9 @@ async def _create_service_account(call: ActionCall) -> ActionResult:
     new = ServiceAccount(
         access_key, secret, ServiceAccountRecord(policy=policy), _parse_expiration_ms(call)
     )
-    record = await create_service_account(call.identities, call.account_id, user, new)
+    record = await create_service_account(
+        call.identities, call.account_id, user, new, by=call.signer
+    )
     return {"AccessKey": {**key_element(user, record), "SecretAccessKey": secret}}
 
 
@@ -206,20 +218,25 @@ async def _update_key(call: ActionCall) -> None:
     if active is None:
         raise IamError(IamErrorCode.VALIDATION, "Status must be Active or Inactive.")
     await grants.set_access_key_active(
-        call.identities, call.account_id, target_user_name(call), _parse_access_key_id(call), active
+        call.identities,
+        call.account_id,
+        target_user_name(call),
+        parse_access_key_id(call),
+        active,
+        by=call.signer,
     )
 
 
 async def _delete_key(call: ActionCall) -> None:
     await grants.delete_access_key(
-        call.identities, call.account_id, target_user_name(call), _parse_access_key_id(call)
+        call.identities, call.account_id, target_user_name(call), parse_access_key_id(call)
     )
 
 
 ACTIONS = (
     IamAction("CreateUser", _create_user, USER, accepts_tags=True),
     IamAction("GetUser", _get_user, USER, defaults_to_caller=True),
-    IamAction("UpdateUser", partial(rename_entity, USER), USER, can_rename=True),
+    IamAction("UpdateUser", _rename_user, USER, can_rename=True),
     IamAction("ListUsers", partial(list_entities, USER), USER, is_listing=True),
     IamAction("DeleteUser", partial(delete_entity, USER), USER),
     IamAction("GetAccountSummary", _get_account_summary),

@@ -31,8 +31,10 @@ from gateway.iam.sts import (
     reject_unsupported_parameters,
     session_name,
 )
+from gateway.metadata.identities.admin_grants import read_admin_grants
 from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import load_trust_policy
+from gateway.s3.message import Provenance
 
 _PERMISSION = "sts:AssumeRoleWithWebIdentity"
 _NANOSECONDS_PER_SECOND = 1_000_000_000
@@ -75,8 +77,16 @@ async def _assume_role_with_web_identity(call: ActionCall) -> ActionResult:
         )
     if role is None or not _role_trusts_token(call, role, provider, token):
         raise IamError(IamErrorCode.ACCESS_DENIED, f"Not authorized to perform {_PERMISSION}")
+    grant_ids = (await read_admin_grants(call.metadata.metastore)).ids_for_token(token)
+    # The caller chooses the session's name, so the audit log needs the token's subject.
+    person = f"{token.issuer}#{subject}" if grant_ids else ""
     session = issue_role_session(
-        call, role, seconds_max=iam.ROLE_SESSION_SECONDS_MAX, name=name, policy=policy
+        call,
+        role,
+        seconds_max=iam.ROLE_SESSION_SECONDS_MAX,
+        name=name,
+        policy=policy,
+        provenance=Provenance(grant_ids=grant_ids, person=person),
     )
     return {
         **session,

@@ -34,6 +34,7 @@ from gateway.metadata.identities.policies import pack_policy
 from gateway.metadata.identities.records import draft_iam_record
 from gateway.metadata.keys import ROOT_ACCOUNT_ID
 from gateway.metadata.store import Metadata
+from placement.metastore.interface import Compare
 
 NOT_CONFIGURED_MESSAGE: Final = "No LDAP directory is enabled. Configure one with `ostraka admin ldap set` or `mc idp ldap add`."
 
@@ -55,7 +56,9 @@ class LdapAdministration:
         values = await self.records.read_values()
         return {name: value for name, value in values.items() if name != PASSWORD_SETTING}
 
-    async def configure(self, changes: Mapping[str, str], *, replaces: bool = False) -> None:
+    async def configure(
+        self, changes: Mapping[str, str], *conditions: Compare, replaces: bool = False
+    ) -> None:
         """Change some settings, or replace all. Enabled settings are saved only if they work."""
 
         async def change(current: dict[str, str]) -> dict[str, str]:
@@ -69,7 +72,7 @@ class LdapAdministration:
                     raise IamError(IamErrorCode.INVALID_INPUT, message) from None
             return values
 
-        await self.records.change_values(change)
+        await self.records.change_values(change, *conditions)
 
     async def require_settings(self) -> LdapSettings:
         if (settings := await self.records.read_settings()) is None:

@@ -11,6 +11,9 @@
     i/<root account id>/l/c         settings of the LDAP directory (sealed password)
     i/<root account id>/l/u/<id>    directory users who have had a session or an access key
     i/<root account id>/l/a/<id>    policies attached to the DN of a directory user or group
+    i/<root account id>/g           grants of administrator and observer rights
+    i/<root account id>/r/<access key>  how often an access key of any account was revoked
+    i/<root account id>/c/<access key>/<access key>  the first key has set a secret of the second
     b/<bucket name>                 buckets
     b/~DELETED/<account id>/<bucket name>/<bucket id in hex>  buckets that can be undeleted
     w/<account id>/<bucket name>    buckets by owner: the record as created (its settings are in b/)
@@ -50,6 +53,7 @@
     h/part/<number 8><part 4>       parts of metadata snapshots
     h/traffic/<span><number 8>      request counts of a time slot
     h/traffic/u<gateway 8>          a gateway's recent usage by tenant (leased)
+    h/traffic/k<access key>         the last use of an access key
     h/space                         trend of used drive space
     h/size/<bucket 8>               trend of a bucket's size
     h/history/<account id>          trend of an account's default history
@@ -146,6 +150,7 @@ SNAPSHOT = b"h/snapshot"
 SNAPSHOT_PARTS = b"h/part/"
 TRAFFIC = b"h/traffic/"
 TENANT_USAGE = TRAFFIC + b"u"
+KEY_USES = TRAFFIC + b"k"
 SPACE_TREND = b"h/space"
 BUCKET_SIZE_TRENDS = b"h/size/"
 HISTORY_TRENDS = b"h/history/"
@@ -195,7 +200,9 @@ _QUEUE_PREFIX_SIZE_BYTES = _BUCKET_PREFIX_SIZE_BYTES + len(_DESTINATION_MARK) + 
 """Lengths of the replication key prefixes of a bucket and of one destination's queue."""
 _GROUP_ID_SIZE_BYTES = 16
 ROOT_ACCOUNT_ID = "000000000000"
-_LDAP = IDENTITIES + ROOT_ACCOUNT_ID.encode() + b"/l/"
+_ROOT_IDENTITIES = IDENTITIES + ROOT_ACCOUNT_ID.encode()
+ADMIN_GRANTS = _ROOT_IDENTITIES + b"/g"
+_LDAP = _ROOT_IDENTITIES + b"/l/"
 LDAP_SETTINGS = _LDAP + b"c"
 LDAP_USERS = _LDAP + b"u/"
 LDAP_ATTACHMENTS = _LDAP + b"a/"
@@ -259,6 +266,18 @@ def account(account_id: str) -> bytes:
 
 def access_key(access_key_id: str) -> bytes:
     return ACCESS_KEYS + access_key_id.encode()
+
+
+def key_revocations(access_key_id: str) -> bytes:
+    return _ROOT_IDENTITIES + b"/r/" + access_key_id.encode()
+
+
+def created_keys_prefix(creator: str) -> bytes:
+    return _ROOT_IDENTITIES + b"/c/" + creator.encode() + b"/"
+
+
+def key_use(access_key_id: str) -> bytes:
+    return KEY_USES + access_key_id.encode()
 
 
 def account_canonical_id_key(canonical_id: str) -> bytes:

@@ -387,6 +387,8 @@ class AccessKeyRecord(Record, frozen=True, kw_only=True):
 
     `user_id` is empty for an account's root. `expires_ms` is 0 if the key never expires.
     `active` is always false for a service account, so that earlier releases reject the key.
+    `created_by` is the requester who set the secret, if that is known, and `grant_ids` are the
+    owner's grants of admin rights at that time.
     """
 
     access_key: str
@@ -398,6 +400,9 @@ class AccessKeyRecord(Record, frozen=True, kw_only=True):
     active: bool = True
     expires_ms: int = 0
     service_account: ServiceAccountRecord | None = None
+    created_by: str = ""
+    grant_ids: tuple[str, ...] = ()
+    is_revoked: bool = False
 
     @property
     def is_active(self) -> bool:

@@ -26,6 +26,7 @@ from gateway.metadata.errors import BucketBusy
 from gateway.metadata.identities.accounts import Accounts
 from gateway.metadata.identities.credentials import CredentialFactory
 from gateway.metadata.identities.identities import Identities
+from gateway.metadata.identities.key_uses import KeyUseRecorder
 from gateway.metadata.identities.ldap import LdapRecords
 from gateway.metadata.listing_keys import listing_start_key
 from gateway.metadata.objects.commits import Commits
@@ -151,6 +152,7 @@ class Metadata:
         self.cached_identity = self.accounts.cached_identity
         self.identity = self.accounts.identity
         self.identities = Identities(metastore, self.transactions, credentials)
+        self.key_uses = KeyUseRecorder(metastore, clock, randomness)
         self.ldap = LdapRecords(self.identities)
         self.destinations = Destinations(metastore, self.transactions, credentials)
         self.remotes = Remotes(metastore, self.transactions, credentials)
@@ -206,6 +208,7 @@ class Metadata:
 
     async def close(self) -> None:
         """Stop the watches. The caller remains responsible for closing the metastore."""
+        await self.key_uses.close()
         await self.long_reads.close()
         await self.quotas.mirror.close()
         for watcher in self._watchers:

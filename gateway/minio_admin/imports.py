@@ -16,6 +16,7 @@ from gateway.domain.ldap.accounts import DirectoryUser, is_ldap_user_id
 from gateway.domain.policy.minio.canned import CANNED_POLICIES
 from gateway.metadata import keys
 from gateway.metadata.identities import grants, service_accounts
+from gateway.metadata.identities.admin_grants import without_admin_rights
 from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.key_holders import find_key_holder
 from gateway.metadata.identities.policies import unpack_policy
@@ -229,7 +230,11 @@ class _IdentityImporter:
             await self._replace_policies_and_groups(USER, attached, joined)
             # The key comes last, so that it never works without the policies that restrict it.
             await users.save_access_key(
-                self._caller, item.name, item.secret, active=item.is_enabled
+                self._caller,
+                item.name,
+                item.secret,
+                active=item.is_enabled,
+                by=without_admin_rights(self._caller.principal),
             )
         return result
 
@@ -255,7 +260,11 @@ class _IdentityImporter:
         if isinstance(parent, DirectoryUser):
             await administer_directory(self._caller).register_key_owner(parent)
         await service_accounts.create_service_account(
-            self._identities, self._account_id, parent, new
+            self._identities,
+            self._account_id,
+            parent,
+            new,
+            by=without_admin_rights(self._caller.principal),
         )
 
     async def _import_service_account(self) -> ImportResult:
@@ -301,7 +310,12 @@ class _IdentityImporter:
         if self._should_write_identity(result, stored.settings.origin):
             changed = wanted._replace(user_id=stored.user_id) if is_same_parent else None
             await service_accounts.change_service_account(
-                identities, account_id, item.name, stored.user_id, lambda _: changed
+                identities,
+                account_id,
+                item.name,
+                stored.user_id,
+                lambda _: changed,
+                by=without_admin_rights(self._caller.principal),
             )
             if changed is None:
                 await self._create_service_account(parent, wanted)

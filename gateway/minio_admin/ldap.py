@@ -6,6 +6,7 @@ from gateway.domain.identity.iam import IamError, IamErrorCode
 from gateway.domain.ldap.names import comparable_dn, is_dn
 from gateway.domain.ldap.settings import split_settings
 from gateway.ldap.administration import LdapAdministration
+from gateway.metadata.identities.admin_grants import read_admin_grants
 from gateway.metadata.identities.ldap_records import LdapAttachmentRecord, LdapEntryKind
 from gateway.metadata.keys import ROOT_ACCOUNT_ID
 from gateway.minio_admin.caller import MinioCaller
@@ -15,6 +16,7 @@ from gateway.minio_admin.policies import (
     parse_attachment_request,
 )
 from gateway.minio_admin.request import MinioAdminRequest, invalid_input
+from placement.metastore.interface import Compare
 
 _CONFIG_ACTION: Final = "admin:ConfigUpdate"
 _CONFIG_NAME: Final = "_"
@@ -37,18 +39,34 @@ def administer_directory(caller: MinioCaller, *actions: str) -> LdapAdministrati
     return LdapAdministration(context.metadata, context.directory)
 
 
+async def _authorize_settings_change(caller: MinioCaller) -> tuple[LdapAdministration, Compare]:
+    """Return the directory, and the condition under which the caller may change its settings.
+
+    Whoever chooses the servers can sign in as any directory user, including an administrator.
+    """
+    directory = administer_directory(caller, _CONFIG_ACTION)
+    admins = await read_admin_grants(caller.identities.metastore)
+    if any(each.grantee.is_in_directory for each in admins.grants):
+        admins.require_administrator(
+            caller.principal, "configure a directory that has administrators or observers"
+        )
+    return directory, admins.unchanged
+
+
 async def add_config(caller: MinioCaller, request: MinioAdminRequest) -> None:
     """Configure the directory. Repeating the request replaces all settings."""
-    directory = administer_directory(caller, _CONFIG_ACTION)
-    await directory.configure(_parse_settings(request), replaces=True)
+    directory, condition = await _authorize_settings_change(caller)
+    await directory.configure(_parse_settings(request), condition, replaces=True)
 
 
 async def update_config(caller: MinioCaller, request: MinioAdminRequest) -> None:
-    await administer_directory(caller, _CONFIG_ACTION).configure(_parse_settings(request))
+    directory, condition = await _authorize_settings_change(caller)
+    await directory.configure(_parse_settings(request), condition)
 
 
 async def remove_config(caller: MinioCaller, request: MinioAdminRequest) -> None:
-    await administer_directory(caller, _CONFIG_ACTION).records.delete_settings()
+    directory, _ = await _authorize_settings_change(caller)
+    await directory.records.delete_settings()
 
 
 async def config_info(caller: MinioCaller, request: MinioAdminRequest) -> Any:

@@ -72,7 +72,9 @@ async def _create_service_account(
         description=_parse_label(body, "description") or _parse_label(body, "comment"),
     )
     new = with_policy(ServiceAccount(access_key, secret, settings, expires_ms), body.get("policy"))
-    await service_accounts.create_service_account(caller.identities, caller.account_id, user, new)
+    await service_accounts.create_service_account(
+        caller.identities, caller.account_id, user, new, by=caller.principal
+    )
     expiration = format_iso8601(expires_ms)
     return {"credentials": {"accessKey": access_key, "secretKey": secret, "expiration": expiration}}
 
@@ -103,7 +105,12 @@ async def update_service_account(caller: MinioCaller, request: MinioAdminRequest
         return account if body.get("newPolicy") is None else with_policy(account, body["newPolicy"])
 
     await service_accounts.change_service_account(
-        caller.identities, caller.account_id, current.access_key, current.user_id, change
+        caller.identities,
+        caller.account_id,
+        current.access_key,
+        current.user_id,
+        change,
+        by=caller.principal,
     )
 
 

@@ -24,6 +24,7 @@ from gateway.minio_admin.request import (
     parse_status,
 )
 from gateway.s3.headers import format_iso8601
+from gateway.s3.message import Principal
 
 _SECRET_LENGTHS = range(8, 129)
 
@@ -53,7 +54,7 @@ async def add_user(caller: MinioCaller, request: MinioAdminRequest) -> None:
     elif name in user.record.access_keys:
         await caller.require_permission("DeleteAccessKey", UserName=name)
     try:
-        await save_access_key(caller, name, secret, active=active)
+        await save_access_key(caller, name, secret, active=active, by=caller.principal)
     except IamError:
         if user is None:
             await caller.identities.delete(caller.account_id, USER, name)
@@ -64,13 +65,19 @@ async def add_user(caller: MinioCaller, request: MinioAdminRequest) -> None:
         )
 
 
-async def save_access_key(caller: MinioCaller, name: str, secret: str, *, active: bool) -> None:
+async def save_access_key(
+    caller: MinioCaller, name: str, secret: str, *, active: bool, by: Principal
+) -> None:
     """Create or replace the access key that has a user's name, without checking permissions."""
     identities, key = caller.identities, grants.ImportedKey(name, secret)
     if name in (await caller.find(USER, name)).record.access_keys:
-        await grants.replace_access_key(identities, caller.account_id, name, key, active=active)
+        await grants.replace_access_key(
+            identities, caller.account_id, name, key, active=active, by=by
+        )
     else:
-        await grants.create_access_key(identities, caller.account_id, name, key, active=active)
+        await grants.create_access_key(
+            identities, caller.account_id, name, key, active=active, by=by
+        )
 
 
 async def remove_user(caller: MinioCaller, request: MinioAdminRequest) -> None:
@@ -106,7 +113,12 @@ async def save_enabled_status(caller: MinioCaller, user: IamEntity, *, is_enable
     """Enable or disable a user's own access keys, on which its service accounts depend."""
     for key in user.record.access_keys:
         await grants.set_access_key_active(
-            caller.identities, caller.account_id, user.record.name, key, is_enabled
+            caller.identities,
+            caller.account_id,
+            user.record.name,
+            key,
+            is_enabled,
+            by=caller.principal,
         )
 
 

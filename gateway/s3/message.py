@@ -134,6 +134,21 @@ class LdapCaller(msgspec.Struct, frozen=True):
     groups: tuple[str, ...]
 
 
+class Provenance(msgspec.Struct, frozen=True):
+    """What was true when a credential was issued.
+
+    `revocations` is how often the requester's access key had been revoked. `grant_ids` are the
+    holder's grants of admin rights, and `person` names a holder from OpenID Connect.
+    """
+
+    revocations: int = 0
+    grant_ids: tuple[str, ...] = ()
+    person: str = ""
+
+
+NO_PROVENANCE: Final = Provenance()
+
+
 class Principal(msgspec.Struct, frozen=True):
     """The caller of a request.
 
@@ -163,6 +178,7 @@ class Principal(msgspec.Struct, frozen=True):
     ldap: LdapCaller | None = None
     secret_digest: bytes = b""
     """Identifies the secret of a long-term access key, so that sessions can be tied to it."""
+    provenance: Provenance = NO_PROVENANCE
 
     def __post_init__(self) -> None:
         """Let an account root without an authorizer skip policy checks on its own buckets."""

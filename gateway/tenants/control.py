@@ -1,6 +1,7 @@
 """The request pipeline's entry to fair scheduling, rate limits and usage counts."""
 
 import asyncio
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -46,6 +47,8 @@ class TenantControl:
         relay: RpcClient | None = None,
     ) -> None:
         self.limits = table.limits
+        self.on_caller: Callable[[Principal], None] | None = None
+        """Called for the first verified request after each lookup of a caller's identity."""
         self._limited_buckets = table.buckets
         self._exchange = DemandExchange(table, metastore, clock, randomness, relay)
         self._limiter = self._exchange.limiter
@@ -134,6 +137,8 @@ class TenantControl:
             self._forget_idle_tenants()
         elif len(self._callers) >= CALLERS_CACHED_MAX:
             self._callers.clear()
+        if principal is not None and self.on_caller is not None:
+            self.on_caller(principal)
         tenant_id, name = identify_tenant(principal)
         tenant = self._tenants.setdefault(tenant_id, Tenant(tenant_id, name))
         tenant.name = name

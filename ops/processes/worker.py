@@ -69,6 +69,7 @@ async def run_worker(
         clients.randomness,
         None if clients.relays is None else clients.relays.shared,
     )
+    tenants.on_caller = clients.metadata.key_uses.note
     if settings.initial_buckets:
         await create_initial_buckets(settings, clients, context)
     gateway = Gateway(context, OPERATIONS, domains=settings.domains, counts=counts)

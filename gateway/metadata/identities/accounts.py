@@ -23,13 +23,14 @@ from gateway.metadata.identities.callers import (
     root_principal,
 )
 from gateway.metadata.identities.credentials import CredentialFactory, digest_key_secret
-from gateway.metadata.identities.records import SessionRecord
+from gateway.metadata.identities.key_writes import build_key_write
+from gateway.metadata.identities.records import SessionRecord, count_revocations
 from gateway.metadata.identities.root_keys import digest_root_key
 from gateway.metadata.identities.sessions import SessionTokens
 from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode, encode
 from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.retry import Transactions
-from gateway.s3.message import Principal
+from gateway.s3.message import Principal, Provenance
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import (
     DeleteRange,
@@ -140,7 +141,9 @@ class Accounts:
             return identity
         generation = self._generation
         read_at = self._clock.monotonic()
-        (found,) = await self._metastore.get_many([keys.access_key(access_key)])
+        found, revocations = await self._metastore.get_many(
+            [keys.access_key(access_key), keys.key_revocations(access_key)]
+        )
         if found is None:
             return None
         record = decode(AccessKeyRecord, found.value)
@@ -160,7 +163,9 @@ class Accounts:
             return None
         secret = self._credentials.decrypt_secret(record)
         digest = digest_key_secret(record, secret)
-        identity = Identity(msgspec.structs.replace(principal, secret_digest=digest), secret)
+        provenance = Provenance(count_revocations(revocations), record.grant_ids)
+        principal = msgspec.structs.replace(principal, secret_digest=digest, provenance=provenance)
+        identity = Identity(principal, secret)
         self._cache_identity(
             access_key, generation, _CachedIdentity(identity, read_at, record.expires_ms)
         )
@@ -190,6 +195,8 @@ class Accounts:
             principal = await load_session_principal(self._metastore, account, access_key, session)
             if principal is None:
                 return None
+            provenance = Provenance(session.revocations, session.grant_ids, session.person)
+            principal = msgspec.structs.replace(principal, provenance=provenance)
             identity = Identity(principal, session.secret)
             self._cache_identity(name, generation, _CachedIdentity(identity, read_at))
         principal = identity.principal
@@ -199,13 +206,16 @@ class Accounts:
         return identity if principal.access_key == access_key else None
 
     async def _account_of_session(self, session: SessionRecord) -> AccountRecord | None:
-        """Return a session's account, or None if the account or the session's key is gone."""
-        if not session.source_key:
-            return await self.account(session.account_id)
-        account, found = await self._metastore.get_many(
-            [keys.account(session.account_id), keys.access_key(session.source_key)]
-        )
-        if account is None or found is None:
+        """Return a session's account, or None if it is gone or the session has been ended."""
+        wanted = [keys.account(session.account_id), keys.key_revocations(session.requester)]
+        if session.source_key:
+            wanted.append(keys.access_key(session.source_key))
+        account, revocations, *source = await self._metastore.get_many(wanted)
+        if account is None or count_revocations(revocations) > session.revocations:
+            return None
+        if not source:
+            return decode(AccountRecord, account.value)
+        if (found := source[0]) is None:
             return None
         key = decode(AccessKeyRecord, found.value)
         digest = digest_key_secret(key, self._credentials.decrypt_secret(key))
@@ -263,6 +273,7 @@ class Accounts:
         email: str = "",
         access_key: str | None = None,
         secret_key: str | None = None,
+        by: Principal | None = None,
     ) -> CreatedAccount:
         """Create an account with one access key, which is random unless given.
 
@@ -285,8 +296,11 @@ class Accounts:
                 self._metastore, keys.tombstone_key(digits.encode())
             )
             creation = self._create_txn(record, secret_key)
+            key = self._credentials.new_key_record(access_key, digits, secret_key, "", 0)
+            write = await build_key_write(self._metastore, self._credentials, by, key)
+            *others, _key_without_creator = creation.success
             applied = await self._transactions.run(
-                Txn((*creation.compares, *once), creation.success)
+                Txn((*creation.compares, *once, *write.compares), (*others, *write.success))
             )
             if applied.succeeded:
                 return CreatedAccount(record, access_key, secret_key)

@@ -2,8 +2,6 @@
 
 from hashlib import sha256
 
-import msgspec
-
 from gateway.metadata import keys
 from gateway.metadata.records import AccessKeyRecord, encode
 from gateway.metadata.sealing import SealingKey
@@ -53,21 +51,10 @@ class CredentialFactory:
             )
         return text[:length].decode()
 
-    def put_access_key(
-        self,
-        access_key: str,
-        account_id: str,
-        secret: str,
-        user_id: str = "",
-        expires_ms: int = 0,
-        *,
-        active: bool = True,
-    ) -> Put:
-        """Return the write that stores an access key for an account's root or one of its users."""
-        record = self.new_key_record(access_key, account_id, secret, user_id, expires_ms)
-        return Put(
-            keys.access_key(access_key), encode(msgspec.structs.replace(record, active=active))
-        )
+    def put_access_key(self, access_key: str, account_id: str, secret: str) -> Put:
+        """Return the write that stores an access key for an account's root."""
+        record = self.new_key_record(access_key, account_id, secret, "", 0)
+        return Put(keys.access_key(access_key), encode(record))
 
     def new_key_record(
         self, access_key: str, account_id: str, secret: str, user_id: str, expires_ms: int

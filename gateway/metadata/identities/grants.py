@@ -12,6 +12,7 @@ from gateway.metadata import keys
 from gateway.metadata.errors import TooMuchContention
 from gateway.metadata.identities.identities import EntityChange, IamEntity, Identities
 from gateway.metadata.identities.key_holders import KeyHolder, find_key_holder
+from gateway.metadata.identities.key_writes import build_key_write, with_active
 from gateway.metadata.identities.policies import pack_policy, unpack_policy
 from gateway.metadata.identities.records import IamRecord, read_records
 from gateway.metadata.identities.service_accounts import (
@@ -20,16 +21,19 @@ from gateway.metadata.identities.service_accounts import (
     list_service_accounts,
     with_settings,
 )
-from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode, encode
+from gateway.metadata.records import AccessKeyRecord, AccountRecord, RecordError, decode, encode
+from gateway.s3.message import Principal
 from placement.metastore.interface import (
     OPERATIONS_MAX,
     DeleteRange,
+    KeyValue,
     Operation,
     Put,
     Txn,
     key_absent_condition,
     key_exists_condition,
     key_unchanged_condition,
+    key_unchanged_since_read_condition,
 )
 
 _CONTENTION_MESSAGE: Final = "the access keys are being changed by other requests; try again"
@@ -324,6 +328,7 @@ async def create_access_key(
     expires_ms: int = 0,
     *,
     active: bool = True,
+    by: Principal | None = None,
 ) -> NewAccessKey:
     """Add an access key, which is random unless `given`. Raises IamError.
 
@@ -338,22 +343,22 @@ async def create_access_key(
         known = None if given is None else await _find_existing_key(identities, owner, given)
         if known is not None:
             return known
-        write = credentials.put_access_key(
-            access_key, account_id, secret, owner.user_id, expires_ms, active=active
-        )
-        new_key = NewAccessKey(decode(AccessKeyRecord, write.value), secret, owner.name)
+        key = credentials.new_key_record(access_key, account_id, secret, owner.user_id, expires_ms)
+        new_key = NewAccessKey(with_active(key, active), secret, owner.name)
         if given is None and access_key in owner.record.access_keys:
             return new_key  # an earlier attempt succeeded, but its response was lost
         _require_not_root_account(owner)
+        write = await build_key_write(identities.metastore, credentials, by, new_key.record)
         if len(owner.record.access_keys) >= iam.ACCESS_KEYS_MAX:
             raise iam.limit_exceeded_error("AccessKeysPerUser", iam.ACCESS_KEYS_MAX)
         record = _with_access_keys(owner.record, (*owner.record.access_keys, access_key))
         txn = Txn(
             (
                 key_unchanged_condition(owner.key, owner.mod_revision),
-                key_absent_condition(write.key),
+                key_absent_condition(keys.access_key(access_key)),
+                *write.compares,
             ),
-            (Put(owner.key, encode(record)), write),
+            (Put(owner.key, encode(record)), *write.success),
         )
         if (await identities.transactions.run(txn)).succeeded:
             return new_key
@@ -382,7 +387,13 @@ async def _find_existing_key(
 
 
 async def replace_access_key(
-    identities: Identities, account_id: str, user: str, given: ImportedKey, *, active: bool
+    identities: Identities,
+    account_id: str,
+    user: str,
+    given: ImportedKey,
+    *,
+    active: bool,
+    by: Principal | None = None,
 ) -> None:
     """Atomically replace a user's access key with one that has the same ID and a new secret.
 
@@ -393,16 +404,42 @@ async def replace_access_key(
         owner = await find_key_holder(identities, account_id, user)
         if given.access_key not in owner.record.access_keys:
             raise iam.no_such_access_key_error(given.access_key)
-        write = identities.credentials.put_access_key(
-            given.access_key, account_id, given.secret, owner.user_id, active=active
+        (found,) = await identities.metastore.get_many([keys.access_key(given.access_key)])
+        new = identities.credentials.new_key_record(
+            given.access_key, account_id, given.secret, owner.user_id, 0
         )
-        txn = Txn((key_unchanged_condition(owner.key, owner.mod_revision),), (write,))
-        if (await identities.transactions.run(txn)).succeeded:
+        if await _try_update_key(identities, owner, found, with_active(new, active), by):
             return
 
 
+async def _try_update_key(
+    identities: Identities,
+    owner: KeyHolder,
+    found: KeyValue | None,
+    new: AccessKeyRecord,
+    by: Principal | None,
+) -> bool:
+    try:
+        old = None if found is None else decode(AccessKeyRecord, found.value)
+    except RecordError:  # a new secret repairs a damaged key
+        old = None
+    write = await build_key_write(identities.metastore, identities.credentials, by, new, old)
+    compares = (
+        key_unchanged_condition(owner.key, owner.mod_revision),
+        key_unchanged_since_read_condition(keys.access_key(new.access_key), found),
+        *write.compares,
+    )
+    return (await identities.transactions.run(Txn(compares, write.success))).succeeded
+
+
 async def set_access_key_active(
-    identities: Identities, account_id: str, user: str | None, access_key: str, active: bool
+    identities: Identities,
+    account_id: str,
+    user: str | None,
+    access_key: str,
+    active: bool,
+    *,
+    by: Principal | None = None,
 ) -> None:
     """Activate or deactivate an access key or service account. Raises IamError."""
     attempts = identities.transactions.attempts(TooMuchContention(_CONTENTION_MESSAGE))
@@ -415,6 +452,7 @@ async def set_access_key_active(
                 access_key,
                 owner.user_id,
                 lambda account: with_settings(account, active=active),
+                by=by,
             )
             return
         key = keys.access_key(access_key)
@@ -425,14 +463,7 @@ async def set_access_key_active(
         if record.active is active:
             return
         _require_not_root_account(owner)
-        txn = Txn(
-            (
-                key_unchanged_condition(owner.key, owner.mod_revision),
-                key_unchanged_condition(key, found.mod_revision),
-            ),
-            (Put(key, encode(msgspec.structs.replace(record, active=active))),),
-        )
-        if (await identities.transactions.run(txn)).succeeded:
+        if await _try_update_key(identities, owner, found, with_active(record, active), by):
             return
 
 

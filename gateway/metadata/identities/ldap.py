@@ -21,6 +21,7 @@ from gateway.metadata.identities.records import read_records
 from gateway.metadata.records import decode, encode
 from placement.metastore.interface import (
     OPERATIONS_MAX,
+    Compare,
     DeleteRange,
     KeyValue,
     Operation,
@@ -68,7 +69,7 @@ class LdapRecords:
         return None if record is None else record.directory_id
 
     async def change_values(
-        self, change: Callable[[dict[str, str]], Awaitable[Mapping[str, str]]]
+        self, change: Callable[[dict[str, str]], Awaitable[Mapping[str, str]]], *conditions: Compare
     ) -> None:
         """Replace the settings with the result of `change`, which runs again after a lost race.
 
@@ -93,7 +94,10 @@ class LdapRecords:
                 directory_id=directory_id,
             )
             if await self._commit(
-                Txn((key_unchanged_since_read_condition(key, found),), (Put(key, encode(record)),))
+                Txn(
+                    (key_unchanged_since_read_condition(key, found), *conditions),
+                    (Put(key, encode(record)),),
+                )
             ):
                 return
 

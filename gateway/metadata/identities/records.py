@@ -5,7 +5,7 @@ from functools import partial
 from typing import TypeVar
 
 from gateway.metadata.records import PolicyPrincipal, Record, decode
-from placement.metastore.interface import Metastore
+from placement.metastore.interface import KeyValue, Metastore
 from placement.metastore.pages import get_all
 
 R = TypeVar("R", bound=Record)
@@ -72,7 +72,8 @@ class SessionRecord(Record, frozen=True, kw_only=True):
     role session's name. `policy` further restricts the session. `issued_ms` is 0 in old tokens.
     `ends_ms` is the expiry of the access key that the session derives from, directly or through
     other sessions, or 0 if that key never expires. A session with a `source_key` is valid only while
-    that access key is active and has the secret with the digest `source_digest`.
+    that access key is active and has the secret with the digest `source_digest`. `Provenance`
+    describes `revocations`, `grant_ids` and `person`.
     """
 
     account_id: str
@@ -86,6 +87,20 @@ class SessionRecord(Record, frozen=True, kw_only=True):
     requester: str = ""  # that of the caller who obtained the session, if there was one
     source_key: str = ""
     source_digest: bytes = b""
+    revocations: int = 0
+    grant_ids: tuple[str, ...] = ()
+    person: str = ""
+
+
+class RevocationsRecord(Record, frozen=True, kw_only=True):
+    """How often an access key ID was revoked. Sessions that carry a lower count have ended."""
+
+    count: int
+    last_ms: int
+
+
+def count_revocations(found: KeyValue | None) -> int:
+    return 0 if found is None else decode(RevocationsRecord, found.value).count
 
 
 async def read_records(

@@ -16,8 +16,10 @@ from gateway.metadata import keys
 from gateway.metadata.errors import TooMuchContention
 from gateway.metadata.identities.identities import Identities
 from gateway.metadata.identities.key_holders import find_key_holder
+from gateway.metadata.identities.key_writes import build_key_write
 from gateway.metadata.identities.records import read_records
 from gateway.metadata.records import AccessKeyRecord, ServiceAccountRecord, decode, encode
+from gateway.s3.message import Principal
 from placement.metastore.interface import (
     DeleteRange,
     Put,
@@ -64,7 +66,12 @@ async def list_service_accounts(
 
 
 async def create_service_account(
-    identities: Identities, account_id: str, user: ServiceAccountParent, new: ServiceAccount
+    identities: Identities,
+    account_id: str,
+    user: ServiceAccountParent,
+    new: ServiceAccount,
+    *,
+    by: Principal | None = None,
 ) -> AccessKeyRecord:
     """Create a service account. A directory user must have been stored before. Raises IamError."""
     outcome_unknown = False
@@ -93,16 +100,18 @@ async def create_service_account(
         index = keys.service_accounts_prefix(account_id, parent.user_id)
         if await identities.count_keys_with_prefix(index) >= iam.SERVICE_ACCOUNTS_MAX:
             raise iam.limit_exceeded_error("ServiceAccountsPerUser", iam.SERVICE_ACCOUNTS_MAX)
+        write = await build_key_write(identities.metastore, identities.credentials, by, record)
         # Rewriting the parent keeps a delayed copy of this transaction from applying again.
         applied = await identities.transactions.run(
             Txn(
                 (
                     key_unchanged_condition(parent.key, parent.mod_revision),
                     key_absent_condition(key),
+                    *write.compares,
                 ),
                 (
                     Put(parent.key, parent.value),
-                    Put(key, encode(record)),
+                    *write.success,
                     Put(_index_key(record), b""),
                 ),
             )
@@ -141,6 +150,8 @@ async def change_service_account(
     access_key: str,
     user_id: str,
     change: Callable[[ServiceAccount], ServiceAccount | None],
+    *,
+    by: Principal | None = None,
 ) -> None:
     """Update a service account of the given parent, or delete it if `change` returns None.
 
@@ -156,17 +167,16 @@ async def change_service_account(
             raise iam.no_such_access_key_error(access_key)
         record, mod_revision = found
         changed = change(_decrypt(identities, record))
-        writes = (
-            (
-                DeleteRange(key),
-                DeleteRange(_index_key(record)),
-                DeleteRange(keys.rate_limit_key("key", access_key)),
+        if changed is None:
+            deleted = (key, _index_key(record), keys.rate_limit_key("key", access_key))
+            write = Txn((), tuple(DeleteRange(each) for each in deleted))
+        else:
+            new = _encrypt(identities, account_id, changed, record.created_ms)
+            write = await build_key_write(
+                identities.metastore, identities.credentials, by, new, record
             )
-            if changed is None
-            else (Put(key, encode(_encrypt(identities, account_id, changed, record.created_ms))),)
-        )
         applied = await identities.transactions.run(
-            Txn((key_unchanged_condition(key, mod_revision),), writes)
+            Txn((key_unchanged_condition(key, mod_revision), *write.compares), write.success)
         )
         if applied.succeeded:
             return

@@ -14,6 +14,7 @@ from gateway.metadata.identities.credentials import CredentialFactory
 from gateway.metadata.identities.records import SessionRecord
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.s3.authentication import TEMPORARY_KEY_PREFIX
+from gateway.s3.message import NO_PROVENANCE, Provenance
 
 TOKEN_LENGTH_MAX = 8192
 SESSION_SECONDS_MAX = 7 * 86_400
@@ -51,6 +52,7 @@ class SessionTokens:
         requester: str = "",
         source_key: str = "",
         source_digest: bytes = b"",
+        provenance: Provenance = NO_PROVENANCE,
     ) -> NewSession:
         """Issue temporary credentials for an account's root, a user or a role.
 
@@ -77,6 +79,9 @@ class SessionTokens:
             requester=requester,
             source_key=source_key,
             source_digest=source_digest,
+            revocations=provenance.revocations,
+            grant_ids=provenance.grant_ids,
+            person=provenance.person,
         )
         sealed = self._credentials.seal(encode(record), _associated_data(access_key))
         return NewSession(access_key, secret, urlsafe_b64encode(sealed).decode(), expires_ms)

@@ -244,5 +244,5 @@ def test_each_action_is_registered_under_its_name() -> None:
         "GetSignInMethods",
     ]
     free = {name for name, action in ACTIONS.items() if action.skips_authorization}
-    decides_itself = {"AssumeRole", "SimulatePrincipalPolicy"}
+    decides_itself = {"AssumeRole", "SimulatePrincipalPolicy", "GetAccessKeyLastUsed"}
     assert free == {*unsigned, *decides_itself, "GetCallerIdentity", "GetSessionToken"}
