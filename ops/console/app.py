@@ -10,6 +10,7 @@ from fastapi.responses import HTMLResponse, PlainTextResponse, RedirectResponse
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.requests import ClientDisconnect
 
+from ops.admin.access_keys import short_owner
 from ops.config.sign_in_settings import RETURN_PATH
 from ops.console.forms import (
     NOTE_COOKIE,
@@ -34,6 +35,7 @@ from ops.console.pages import (
     history,
     identity,
     keys,
+    leaked_keys,
     live,
     objects,
     principals,
@@ -70,6 +72,7 @@ _PAGE_MODULES: Final = (
     *(buckets, browse, objects, history, default_history, uploads, settings),
     *(identity, keys, principals, roles, live, status, drives),
     compression,
+    leaked_keys,
     rate_limits,
 )
 _PACKAGE_DIRECTORY: Final = Path(__file__).parent
@@ -111,6 +114,7 @@ class Console:
             "number": number_text,
             "fingerprint": fingerprint,
             "requester": describe_requester,
+            "owner": short_owner,
             "setting_titles": describe_settings,
         }
         self._templates.globals |= {

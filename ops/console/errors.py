@@ -9,6 +9,8 @@ from ops.text.language import has_translation, translate
 _SPECIFIC_ERRORS: Final = (
     ("ValidationError", re.compile(r"at '(user|group|role|policy)Name'"), "invalid_name"),
     ("ValidationError", re.compile("ExpirationDate"), "invalid_expiration"),
+    ("AccessDenied", re.compile("^An observer "), "observer"),
+    ("AccessDenied", re.compile("root or an administrator may"), "administrators_only"),
     ("BucketNotEmpty", re.compile(" history"), "bucket_has_history"),
     ("QuotaExceeded", re.compile("^The history "), "history_limit"),
     ("InvalidInput", re.compile("not a valid bucket name"), "InvalidBucketName"),

@@ -40,6 +40,7 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
     person: str = ""
     name: str = ""
     is_ldap_user: bool = False
+    is_observer: bool = False
 
     def __repr__(self) -> str:
         return f"Session({self.access_key!r})"

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import quote_plus, urlencode, urlsplit
 
 from gateway.domain.identity.web_tokens import TokenInvalid, WebToken, parse_unverified_token
-from gateway.http_client.client import REQUEST_ERRORS, HttpClient, is_loopback_http
+from gateway.http_client.client import REQUEST_ERRORS, HttpClient, is_secure_url
 from gateway.http_client.documents import parse_error
 from ops.config.sign_in_settings import SignInSettings
 from ops.console import responses
@@ -213,15 +213,6 @@ class OidcSignInFlow:
         """Log a configuration problem, and return a generic error to show the user."""
         log.error("sign-in with %s failed: %s", self.settings.name, reason)
         return ConsoleError(502, "", translate("sign_in.misconfigured", name=self.settings.name))
-
-
-def is_secure_url(url: str) -> bool:
-    """Return whether a URL is safe for secrets, because it uses HTTPS or a loopback address."""
-    try:
-        parts = urlsplit(url)
-        return bool(parts.hostname) and (parts.scheme == "https" or is_loopback_http(parts))
-    except ValueError:
-        return False
 
 
 def is_issuer(name: str, settings: SignInSettings) -> bool:

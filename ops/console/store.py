@@ -386,7 +386,7 @@ class StoreClient:
             raise _error_for(response.status, code, message)
         return parse_response(lambda body: responses.parse_iam_result(body, action), response.body)
 
-    # Admin API (root only)
+    # Admin API
 
     async def admin_request(
         self, method: str, path: str, payload: dict[str, Any] | None = None, query: Query = ()

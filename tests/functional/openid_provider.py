@@ -127,9 +127,13 @@ class _Handler(BaseHTTPRequestHandler):
 @contextlib.contextmanager
 def openid_provider(host: str = "127.0.0.1") -> Iterator[OpenIdProvider]:
     """Run a provider for the duration of the context."""
-    server = ThreadingHTTPServer(("127.0.0.1", 0), _Handler)
+
+    class Handler(_Handler):
+        """Keeps the state of this provider apart from that of others."""
+
+    server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     _, port = cast("tuple[str, int]", server.server_address)
-    _Handler.provider = provider = OpenIdProvider(f"http://{host}:{port}/idp")
+    Handler.provider = provider = OpenIdProvider(f"http://{host}:{port}/idp")
     thread = threading.Thread(target=server.serve_forever, daemon=True)
     thread.start()
     try:

@@ -1,4 +1,4 @@
-"""The application on the admin port: health and metrics for everyone, and the API for root."""
+"""The application on the admin port: health and metrics for everyone, and the signed API."""
 
 import asyncio
 import json
@@ -14,6 +14,8 @@ from starlette.exceptions import HTTPException
 
 from gateway.http.audit_log import AuditLog
 from ops.admin.api import (
+    access_keys,
+    administrators,
     bucket_changes,
     bucket_history,
     buckets,
@@ -39,6 +41,8 @@ from placement.errors import MetastoreUnavailable, PeerUnavailable, PlacementErr
 _schema_router = signed_router("schema")
 ROUTERS: Final = (
     *(module.router for module in (diagnostics, drives, identities, buckets, targets)),
+    access_keys.router,
+    administrators.router,
     bucket_history.router,
     bucket_changes.router,
     deleted_buckets.router,

@@ -34,6 +34,7 @@ _DEFAULT_HISTORY_FIELDS: Final = (
     "history_max_bytes",
     "history_max_changes",
 )
+_ACCESS_FIELDS: Final = ("rights", "issuer", "client_id", "active", "with_created")
 _RATE_LIMIT_FIELDS: Final = ("requests_per_second", "bytes_per_second")
 
 
@@ -63,6 +64,7 @@ def format_audited_entities(body: bytes) -> str:
             *_DEFAULT_HISTORY_FIELDS,
             *_COMPRESSION_FIELDS,
             *_RATE_LIMIT_FIELDS,
+            *_ACCESS_FIELDS,
         )
         if isinstance(value := document.get(name), str | int) and value != ""
     )

@@ -1,16 +1,20 @@
-"""Authenticates requests to the admin API, which root must sign with SigV4."""
+"""Authenticates requests to the admin API, which must be signed with SigV4."""
 
 import hashlib
 import hmac
 from collections.abc import Awaitable, Callable
+from typing import NamedTuple
 
 from fastapi import Request
 
+from gateway.metadata.errors import SessionExpired
 from gateway.metadata.identities.accounts import Identity
+from gateway.metadata.identities.admin_grants import AdminRights, read_admin_grants
+from gateway.metadata.store import Metadata
 from gateway.s3.addressing import parse_query
 from gateway.s3.authentication import parse_unverified_signature
 from gateway.s3.errors import S3Error
-from gateway.s3.message import S3Request
+from gateway.s3.message import Principal, S3Request
 from gateway.s3.payload import BytesBody
 from ops.admin.errors import AdminError
 from placement.runtime.clock import Clock
@@ -21,10 +25,20 @@ BODY_BYTES_MAX = 1 << 16
 FindIdentity = Callable[[str], Awaitable[Identity | None]]
 
 
-async def authenticate(request: Request, find_identity: FindIdentity, clock: Clock) -> str:
-    """Verify root's signature without reading the body, and return the body's signed SHA-256.
+class AdminCaller(NamedTuple):
+    """Root, an administrator or an observer. `name` is the one in the audit log."""
 
-    Record root's ARN in the request's state, for the audit log. Raises AdminError.
+    principal: Principal
+    rights: AdminRights
+    name: str
+
+
+async def authenticate(
+    request: Request, metadata: Metadata, clock: Clock, find_identity: FindIdentity | None = None
+) -> tuple[AdminCaller, str]:
+    """Verify the signature without reading the body. Return the caller and the signed SHA-256.
+
+    `find_identity` replaces the metadata's lookup of access keys. Raises AdminError.
     """
     method, raw_query = request.method, request.scope["query_string"]
     raw_path = request.scope.get("raw_path") or request.url.path.encode()
@@ -46,7 +60,10 @@ async def authenticate(request: Request, find_identity: FindIdentity, clock: Clo
             claim is None or "authorization" not in headers
         ):  # a presigned URL leaves the body unsigned
             raise AdminError(403, "AccessDenied", "The request must be signed.", "unsigned")
-        identity = await find_identity(claim.access_key)
+        if token := headers.get("x-amz-security-token"):
+            identity = await metadata.accounts.session_identity(claim.access_key, token)
+        else:
+            identity = await (find_identity or metadata.identity)(claim.access_key)
         if identity is None:
             raise AdminError(
                 403, "InvalidAccessKeyId", "The access key is not known.", "unknown_access_key"
@@ -54,10 +71,24 @@ async def authenticate(request: Request, find_identity: FindIdentity, clock: Clo
         verified = claim.verify(identity.secret, clock.machine_ns() / 1e9)
     except S3Error as error:
         raise AdminError(403, error.code.code, error.message, "invalid_signature") from error
-    if not identity.principal.is_root:
-        raise AdminError(403, "AccessDenied", "Only root may administer the store.", "not_root")
-    request.state.requester = identity.principal.arn
-    return verified.content_sha256
+    except SessionExpired as error:
+        message = "The session has expired. Sign in again."
+        raise AdminError(403, "ExpiredToken", message, "session_expired") from error
+    metadata.key_uses.note(identity.principal, "admin")
+    return await _identify_caller(metadata, identity.principal), verified.content_sha256
+
+
+async def _identify_caller(metadata: Metadata, principal: Principal) -> AdminCaller:
+    if principal.is_root:  # root's requests must work without the metadata store
+        return AdminCaller(principal, AdminRights.ADMINISTRATOR, principal.arn)
+    rights = (await read_admin_grants(metadata.metastore)).rights_of(principal)
+    if rights is None:
+        message = (
+            "Only root may administer the store, and named administrators with unrestricted"
+            " credentials that were issued after `ostraka admin administrator add`."
+        )
+        raise AdminError(403, "AccessDenied", message, "not_root")
+    return AdminCaller(principal, rights, principal.provenance.person or principal.arn)
 
 
 async def read_body(request: Request) -> bytes:

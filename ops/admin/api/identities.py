@@ -5,12 +5,12 @@ from typing import Any
 import msgspec
 from pydantic import BaseModel, Field
 
-from gateway.domain.identity.iam import IamError
 from gateway.iam.operator_actions import run_operator_action
+from gateway.metadata.identities.admin_grants import AdminRights
 from ops.admin.accounts import Account, MasterKey, account_view, master_key_view
+from ops.admin.api.observers import OBSERVER_IAM_ACTIONS, observer_denied
 from ops.admin.api.rejections import translate_errors
-from ops.admin.api.routing import Backend, signed_router
-from ops.admin.errors import AdminError
+from ops.admin.api.routing import Backend, Caller, signed_router
 
 router = signed_router("identities")
 
@@ -45,10 +45,12 @@ async def list_accounts(backend: Backend) -> list[Account]:
 
 
 @router.post("/accounts", status_code=201)
-async def create_account(backend: Backend, new: CreateAccountRequest) -> Account:
+async def create_account(backend: Backend, caller: Caller, new: CreateAccountRequest) -> Account:
     """Create an account with one access key. Only this response contains the secret key."""
     with translate_errors(name=new.name):
-        created = await backend.clients.metadata.accounts.create(**new.model_dump())
+        created = await backend.clients.metadata.accounts.create(
+            **new.model_dump(), by=caller.principal
+        )
     return msgspec.structs.replace(
         account_view(created.record), access_key=created.access_key, secret_key=created.secret_key
     )
@@ -62,15 +64,19 @@ async def delete_account(backend: Backend, name: str) -> None:
 
 
 @router.post("/iam")
-async def run_iam_action(backend: Backend, call: IamActionRequest) -> dict[str, Any]:
+async def run_iam_action(
+    backend: Backend, caller: Caller, call: IamActionRequest
+) -> dict[str, Any]:
     """Run an IAM action as an account's root user, and return the members of IAM's result."""
     metadata = backend.clients.metadata
-    try:
-        with translate_errors(name=call.account):
-            result = await run_operator_action(metadata, call.account, call.action, call.parameters)
-    except IamError as error:
-        code, status = error.code.value
-        raise AdminError(status, code, error.message, "iam_rejected", action=call.action) from error
+    if caller.rights is not AdminRights.ADMINISTRATOR and call.action not in OBSERVER_IAM_ACTIONS:
+        raise observer_denied()
+    with translate_errors(name=call.account):
+        account = await metadata.accounts.get_by_name_or_id(call.account)
+    with translate_errors(action=call.action):
+        result = await run_operator_action(
+            metadata, account.account_id, call.action, call.parameters, caller.principal
+        )
     return dict(result or {})
 
 

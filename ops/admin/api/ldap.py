@@ -17,7 +17,7 @@ from gateway.metadata.identities import service_accounts
 from gateway.metadata.identities.ldap_records import LdapEntryKind
 from gateway.metadata.keys import ROOT_ACCOUNT_ID
 from gateway.metadata.records import ServiceAccountRecord
-from ops.admin.api.routing import Backend, signed_router
+from ops.admin.api.routing import Backend, Caller, signed_router
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.errors import AdminError
 from ops.admin.feature_support import require_feature_on_running_nodes
@@ -67,7 +67,7 @@ class LdapSyncRequest(BaseModel, extra="forbid"):
 
 
 @contextmanager
-def _administer(backend: AdminBackend) -> Iterator[LdapAdministration]:
+def administer(backend: AdminBackend) -> Iterator[LdapAdministration]:
     try:
         yield LdapAdministration(backend.clients.metadata, _get_directory())
     except IamError as error:
@@ -80,14 +80,14 @@ def _administer(backend: AdminBackend) -> Iterator[LdapAdministration]:
 @router.get("/ldap/settings")
 async def get_ldap_settings(backend: Backend) -> LdapSettingsView:
     """Return the directory's settings, without the password."""
-    with _administer(backend) as directory:
+    with administer(backend) as directory:
         return LdapSettingsView(await directory.read_public_values())
 
 
 @router.put("/ldap/settings")
 async def change_ldap_settings(backend: Backend, change: LdapSettingsRequest) -> LdapSettingsView:
     """Change the directory's settings. They are saved only if the directory accepts them."""
-    with _administer(backend) as directory:
+    with administer(backend) as directory:
         if not await directory.read_public_values():
             await require_feature_on_running_nodes(backend.clients, Feature.LDAP, "LDAP")
         await directory.configure(change.settings, replaces=change.replace)
@@ -103,14 +103,14 @@ async def delete_ldap_settings(backend: Backend) -> None:
 @router.get("/ldap/test")
 async def check_ldap_settings(backend: Backend, user: str = "") -> LdapTestResult:
     """Test every server, and optionally return a user's groups and policies."""
-    with _administer(backend) as directory:
+    with administer(backend) as directory:
         return await check_directory(directory, user)
 
 
 @router.post("/ldap/syncs")
 async def sync_ldap_users(backend: Backend, sync: LdapSyncRequest) -> RecheckResult:
     """Recheck the users who have sessions or access keys now."""
-    with _administer(backend) as directory:
+    with administer(backend) as directory:
         return await recheck_users(
             directory.records,
             _get_directory(),
@@ -123,14 +123,14 @@ async def sync_ldap_users(backend: Backend, sync: LdapSyncRequest) -> RecheckRes
 @router.get("/ldap/users")
 async def list_ldap_users(backend: Backend) -> list[LdapUserView]:
     """List the users who have had a session or an access key, as of their last recheck."""
-    with _administer(backend) as directory:
+    with administer(backend) as directory:
         return [user_view(each) for each in await directory.list_known_users()]
 
 
 @router.get("/ldap/attachments")
 async def list_ldap_attachments(backend: Backend) -> list[LdapAttachmentView]:
     """List the policies that are attached to DNs."""
-    with _administer(backend) as directory:
+    with administer(backend) as directory:
         records = await directory.records.list_attachments()
         return [await describe_attachment(directory, each) for each in records]
 
@@ -138,14 +138,14 @@ async def list_ldap_attachments(backend: Backend) -> list[LdapAttachmentView]:
 @router.post("/ldap/attachments", status_code=204)
 async def attach_ldap_policies(backend: Backend, change: LdapAttachmentRequest) -> None:
     """Attach policies to a directory user or group."""
-    with _administer(backend) as directory:
+    with administer(backend) as directory:
         await directory.attach(change.kind, change.name, change.policies)
 
 
 @router.post("/ldap/detachments", status_code=204)
 async def detach_ldap_policies(backend: Backend, change: LdapAttachmentRequest) -> None:
     """Detach policies from a directory user or group."""
-    with _administer(backend) as directory:
+    with administer(backend) as directory:
         await directory.detach(change.kind, change.name, change.policies)
 
 
@@ -153,7 +153,7 @@ async def detach_ldap_policies(backend: Backend, change: LdapAttachmentRequest) 
 async def list_ldap_keys(backend: Backend, user: str = "") -> list[LdapKeyView]:
     """List the access keys of one directory user, or of all."""
     identities = backend.clients.metadata.identities
-    with _administer(backend) as directory:
+    with administer(backend) as directory:
         return [
             key_view(record, owner)
             for owner in await directory.list_key_owners([user] if user else ())
@@ -164,7 +164,7 @@ async def list_ldap_keys(backend: Backend, user: str = "") -> list[LdapKeyView]:
 
 
 @router.post("/ldap/keys", status_code=201)
-async def create_ldap_key(backend: Backend, new: LdapKeyRequest) -> LdapKeyView:
+async def create_ldap_key(backend: Backend, caller: Caller, new: LdapKeyRequest) -> LdapKeyView:
     """Create an access key for a directory user. Only this response contains the secret key."""
     identities = backend.clients.metadata.identities
     credentials = identities.credentials
@@ -172,11 +172,11 @@ async def create_ldap_key(backend: Backend, new: LdapKeyRequest) -> LdapKeyView:
     key = service_accounts.ServiceAccount(
         credentials.new_access_key(), credentials.new_secret(), ServiceAccountRecord(), expires_ms
     )
-    with _administer(backend) as directory:
+    with administer(backend) as directory:
         owner = await directory.find_user(new.name)
         await directory.register_key_owner(owner)
         record = await service_accounts.create_service_account(
-            identities, ROOT_ACCOUNT_ID, owner, key
+            identities, ROOT_ACCOUNT_ID, owner, key, by=caller.principal
         )
     return key_view(record, owner, key.secret)
 
@@ -185,7 +185,7 @@ async def create_ldap_key(backend: Backend, new: LdapKeyRequest) -> LdapKeyView:
 async def delete_ldap_key(backend: Backend, access_key: str) -> None:
     """Delete a directory user's access key."""
     identities = backend.clients.metadata.identities
-    with _administer(backend):
+    with administer(backend):
         key = await service_accounts.find_service_account(identities, ROOT_ACCOUNT_ID, access_key)
         if key is None or not is_ldap_user_id(key.user_id):
             raise iam.no_such_access_key_error(access_key)

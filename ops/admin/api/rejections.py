@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from gateway.domain.identity.iam import IamError
 from gateway.kms.interface import KeyExists, KeyIdInvalid, KeyNotFound, KeyServiceError
 from gateway.metadata import errors
 from gateway.metadata.settings.remotes import NoSuchRemote, RemoteExists, RemoteInvalid
@@ -42,6 +43,9 @@ def translate_errors(**values: str) -> Iterator[None]:
     """
     try:
         yield
+    except IamError as error:
+        code, status = error.code.value
+        raise AdminError(status, code, error.message, "iam_rejected", **values) from error
     except tuple(_REJECTIONS) as error:
         kind = next(kind for kind in _REJECTIONS if isinstance(error, kind))
         status, code, reason = _REJECTIONS[kind]

@@ -14,8 +14,10 @@ from fastapi import APIRouter, Depends, Request, Response
 from fastapi.openapi.utils import get_openapi
 from fastapi.routing import APIRoute
 
+from gateway.metadata.identities.admin_grants import AdminRights
 from ops.admin.api.audited_names import format_audited_entities
-from ops.admin.api.auth import authenticate, read_body, require_signed_body
+from ops.admin.api.auth import AdminCaller, authenticate, read_body, require_signed_body
+from ops.admin.api.observers import OBSERVER_ROUTES, observer_denied
 from ops.admin.api.rejections import translate_errors
 from ops.admin.api.root_keys import RootKeyCache
 from ops.admin.backend.backend import AdminBackend
@@ -65,8 +67,17 @@ Backend = Annotated[AdminBackend, Depends(_backend_of)]
 """The type of the route parameter that receives the backend."""
 
 
+async def _caller_of(request: Request) -> AdminCaller:
+    caller: AdminCaller = request.state.caller
+    return caller
+
+
+Caller = Annotated[AdminCaller, Depends(_caller_of)]
+"""The type of the route parameter that receives the authenticated caller."""
+
+
 class SignedRoute(APIRoute):
-    """A route that only root may call. The endpoint's return annotation is its response model."""
+    """A route for root and administrators. The endpoint's return type is its response model."""
 
     def __init__(self, path: str, endpoint: Callable[..., Any], **options: Any) -> None:
         # FastAPI may construct the route again, from the wrapper, when it includes a router.
@@ -92,18 +103,24 @@ class SignedRoute(APIRoute):
             gate: BackendReadinessGate = request.app.state.gate
             clients = gate.require_backend().clients
             root_keys = gate.root_keys if self.path in _PATHS_SERVED_IN_OUTAGE else None
-            find_identity = (root_keys or clients.metadata).identity
-            signed_sha256 = await authenticate(request, find_identity, clients.clock)
+            find_identity = None if root_keys is None else root_keys.identity
+            caller, signed_sha256 = await authenticate(
+                request, clients.metadata, clients.clock, find_identity
+            )
             body = await read_body(request)
             request.state.identity = format_audited_entities(body)
             require_signed_body(signed_sha256, body)
+            request.state.caller, request.state.requester = caller, caller.name
+            is_administrator = caller.rights is AdminRights.ADMINISTRATOR
+            if not is_administrator and (request.method, self.path) not in OBSERVER_ROUTES:
+                raise observer_denied()
             return await handle(request)
 
         return handle_signed
 
 
 def signed_router(tag: str) -> APIRouter:
-    """Return a router for `/api/v1` whose routes require root's signature."""
+    """Return a router for `/api/v1` whose routes require an administrator's signature."""
     return APIRouter(prefix="/api/v1", tags=[tag], route_class=SignedRoute)
 
 
@@ -113,7 +130,7 @@ def openapi_schema(routers: Iterable[APIRouter]) -> dict[str, Any]:
     document = get_openapi(
         title="Ostraka admin API",
         version="1",
-        description="Sign each request as root, with AWS Signature Version 4 in the Authorization"
+        description="Sign each request with AWS Signature Version 4 in the Authorization"
         " header, for the service s3 and the region us-east-1.",
         routes=routes,
     )

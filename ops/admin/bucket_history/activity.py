@@ -16,7 +16,8 @@ class Burst:
 
     `requester` is empty if an earlier release recorded them. `updated` counts changes to tags, ACLs
     and locks, and `settings` names the bucket's settings that changed. `first_loss_us` is the time
-    of the first delete or overwrite. An append is neither.
+    of the first delete or overwrite. An append is neither. `owner` is the ARN of the access key's
+    latest owner, if that is known.
     """
 
     requester: str
@@ -30,6 +31,7 @@ class Burst:
     settings: tuple[str, ...] = ()
     first_loss_us: int | None = None
     appended: int = 0
+    owner: str = ""
 
     @property
     def losses(self) -> int:

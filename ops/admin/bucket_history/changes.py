@@ -1,5 +1,6 @@
 """Reads a bucket's changes for the admin API, one by one or added up."""
 
+import logging
 from typing import Final
 
 from gateway.metadata.bucket_history.change_feed import (
@@ -12,7 +13,9 @@ from gateway.metadata.bucket_history.change_feed import (
     parse_cursor,
 )
 from gateway.metadata.bucket_history.past_states import require_history
+from gateway.metadata.records import RecordError
 from gateway.metadata.store import Metadata
+from ops.admin.access_keys import read_owners
 from ops.admin.bucket_history.activity import ActivityPage, Burst, count_changes
 from ops.admin.bucket_history.errors import as_admin_errors
 from placement.runtime.clock import Clock
@@ -22,6 +25,7 @@ LONG_POLL_SECONDS: Final = 1.0
 ACTIVITY_PAGE_SECONDS_MAX = 2.0
 _TIME_SLOTS_PER_PAGE_MAX: Final = 5000
 """The number of time slots after which a page of bucket activity ends."""
+_log = logging.getLogger("ostraka.admin")
 
 
 class ChangeFeedService:
@@ -74,7 +78,17 @@ class ChangeFeedService:
                     or self._clock.monotonic() >= deadline
                 ):
                     following = format_cursor(position) if more else None
+                    await self._add_owners(list(slots.values()))
                     return ActivityPage([slots[key] for key in sorted(slots)], following)
+
+    async def _add_owners(self, slots: list[Burst]) -> None:
+        try:
+            owners = await read_owners(self._metadata, (each.requester for each in slots))
+        except RecordError as error:  # a damaged identity must not hide the bucket's history
+            _log.warning("cannot read the owners of access keys: %s", error)
+            return
+        for slot in slots:
+            slot.owner = owners.get(slot.requester, "")
 
     async def _open_feed(
         self, bucket: str, wanted: ChangeFilter, cursor: str | None

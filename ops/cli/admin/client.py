@@ -16,7 +16,7 @@ from gateway.s3.signing import SigningCredentials, authorization_header
 from gateway.s3.sigv4 import format_sigv4_timestamp
 from ops.cli.admin.cluster_gateway import read_root_credentials, selected_cluster
 from ops.config.credentials import Credentials, credentials_from_environment
-from ops.config.environment import CLUSTER_KEY_FILE, DIRECTORY, ETCD
+from ops.config.environment import CLUSTER_KEY_FILE, DIRECTORY, ETCD, SESSION_TOKEN
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_admin_url
 from ops.store.root_credentials import load_credentials
@@ -169,6 +169,11 @@ def call(
         "x-amz-date": signature_timestamp(),
         "x-amz-content-sha256": hashlib.sha256(body).hexdigest(),
     }
+    token = os.environ.get(SESSION_TOKEN, "").strip()
+    if token and credentials == credentials_from_environment(os.environ):
+        if not (token.isascii() and token.isprintable()):
+            raise ConfigError(f"{SESSION_TOKEN} contains invalid characters, such as a line break")
+        headers["x-amz-security-token"] = token
     signing = SigningCredentials(credentials.access_key, str(credentials.secret_key), REGION)
     headers["authorization"] = authorization_header(signing, method, path, headers)
     headers["User-Agent"] = USER_AGENT

@@ -1,6 +1,6 @@
 """`ostraka admin user`, `access-key`, `group`, `role` and `policy`: IAM in any account.
 
-These commands need the store's root key. With an account's own key, use `aws iam` instead.
+These commands need an administrator's key. With an account's own key, use `aws iam` instead.
 """
 
 import difflib
@@ -16,7 +16,7 @@ import typer
 from gateway.domain.policy.principals import INVALID_PRINCIPAL_MESSAGE
 from gateway.domain.policy.validation import validate_identity_policy, validate_trust_policy
 from ops.cli.admin.client import AdminRequestError
-from ops.cli.admin.options import AdminOptions, command
+from ops.cli.admin.options import AdminOptions, command, named_resource_path
 from ops.cli.admin.output import (
     escape_unprintable,
     print_fields,
@@ -51,6 +51,8 @@ GroupName = Annotated[str, typer.Argument(metavar="GROUP", help="Name of the gro
 RoleName = Annotated[str, typer.Argument(metavar="ROLE", help="Name of the role.")]
 PolicyName = Annotated[str, typer.Argument(metavar="POLICY", help="Name or ARN of the policy.")]
 AccessKeyId = Annotated[str, typer.Argument(metavar="ACCESS_KEY", help="ID of the access key.")]
+KeyOwner = Annotated[str, typer.Option(help="Name of the user. Default: any, in any account.")]
+ACCESS_KEYS_PATH: Final = "/api/v1/access-keys"
 _PAGE_ITEMS: Final = "1000"
 _USER_COLUMNS: Final = ("UserName", "Path", "UserId", "Arn")
 _GROUP_COLUMNS: Final = ("GroupName", "Path", "GroupId", "Arn")
@@ -83,7 +85,7 @@ class IamOptions(AdminOptions):
         return self.request(IamDocument, "POST", "/api/v1/iam", body)
 
     def explain_error(self, error: AdminRequestError, body: Any) -> str:
-        trust = body["parameters"].get("AssumeRolePolicyDocument")
+        trust = body.get("parameters", {}).get("AssumeRolePolicyDocument")
         if trust and INVALID_PRINCIPAL_MESSAGE in str(error):
             return escape_unprintable(describe_missing_principal(trust, is_trust_policy=True))
         return str(error)
@@ -269,17 +271,26 @@ def delete_access_key(iam: IamOptions, access_key: AccessKeyId, user: User) -> N
 
 
 @command(access_key_app, "enable")
-def enable_access_key(iam: IamOptions, access_key: AccessKeyId, user: User) -> None:
+def enable_access_key(iam: IamOptions, access_key: AccessKeyId, user: KeyOwner = "") -> None:
     """Enable a disabled access key."""
-    iam.call("UpdateAccessKey", UserName=user, AccessKeyId=access_key, Status="Active")
+    _set_key_status(iam, access_key, user, active=True)
     iam.print_done(f"enabled {access_key}")
 
 
 @command(access_key_app, "disable")
-def disable_access_key(iam: IamOptions, access_key: AccessKeyId, user: User) -> None:
-    """Disable an access key without deleting it."""
-    iam.call("UpdateAccessKey", UserName=user, AccessKeyId=access_key, Status="Inactive")
+def disable_access_key(iam: IamOptions, access_key: AccessKeyId, user: KeyOwner = "") -> None:
+    """Disable an access key, but not its role sessions. For a leaked key, use `revoke`."""
+    _set_key_status(iam, access_key, user, active=False)
     iam.print_done(f"disabled {access_key}")
+
+
+def _set_key_status(iam: IamOptions, access_key: str, user: str, *, active: bool) -> None:
+    if user:
+        status = "Active" if active else "Inactive"
+        iam.call("UpdateAccessKey", UserName=user, AccessKeyId=access_key, Status=status)
+    else:
+        path = named_resource_path(ACCESS_KEYS_PATH, access_key)
+        iam.send("PUT", f"{path}/status", {"active": active})
 
 
 @command(group_app, "show")

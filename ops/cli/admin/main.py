@@ -4,12 +4,14 @@ import typer
 
 from ops.cli.admin import (
     accounts,
+    administrators,
     adopt,
     backup,
     cluster,
     doctor,
     drives,
     iam,
+    leaked_keys,
     limits,
     migrate,
     objects,
@@ -35,7 +37,8 @@ admin = typer.Typer(
     cls=ErrorReportingGroup,
     help="Inspect and administer a store.\n\n"
     "These commands find a store that runs on this machine. For another one,"
-    " give --url, and set OSTRAKA_ROOT_ACCESS_KEY and OSTRAKA_ROOT_SECRET_KEY.",
+    " give --url, and set OSTRAKA_ROOT_ACCESS_KEY and OSTRAKA_ROOT_SECRET_KEY"
+    " to the keys of root, an administrator or an observer.",
     no_args_is_help=True,
 )
 
@@ -52,6 +55,8 @@ for name, function in (
 ):
     command(admin, name)(function)
 
+command(iam.access_key_app, "show")(leaked_keys.show_access_key)
+command(iam.access_key_app, "revoke")(leaked_keys.revoke_access_key)
 command(drives.app, "adopt")(adopt.adopt)
 command(limits.bucket_app, "scheme")(schemes.bucket_scheme)
 command(limits.bucket_app, "reencode")(reencoding.reencode_bucket)
@@ -82,6 +87,7 @@ for name, group in (
     ("metadata", cluster.metadata_app),
     ("user", iam.user_app),
     ("access-key", iam.access_key_app),
+    ("administrator", administrators.app),
     ("group", iam.group_app),
     ("role", iam.role_app),
     ("policy", iam.policy_app),

@@ -216,8 +216,15 @@ EXAMPLES: Final = {
         ostraka admin access-key create --user alice --policy read-only.json --until 2030-01-31""",
     "admin access-key list": "ostraka admin access-key list --user alice",
     "admin access-key delete": "ostraka admin access-key delete AKIAEXAMPLE --user alice",
-    "admin access-key enable": "ostraka admin access-key enable AKIAEXAMPLE --user alice",
-    "admin access-key disable": "ostraka admin access-key disable AKIAEXAMPLE --user alice",
+    "admin access-key enable": "ostraka admin access-key enable AKIAEXAMPLE",
+    "admin access-key disable": "ostraka admin access-key disable AKIAEXAMPLE",
+    "admin access-key show": "ostraka admin access-key show AKIAEXAMPLE",
+    "admin access-key revoke": "ostraka admin access-key revoke AKIAEXAMPLE --with-created",
+    "admin administrator add": """
+        ostraka admin administrator add --user alice
+        ostraka admin administrator add --ldap-group cn=support,dc=example,dc=com --observer""",
+    "admin administrator list": "ostraka admin administrator list",
+    "admin administrator remove": "ostraka admin administrator remove 3f9c2a7be01d4c58",
     "admin group show": "ostraka admin group show editors",
     "admin group list": "ostraka admin group list",
     "admin group create": "ostraka admin group create editors",

@@ -31,6 +31,7 @@ from ops.config.past_times import parse_past_time_us
 from ops.console.copies import ObjectRef, copy_object
 from ops.console.forms import form_value, form_values, read_form, redirect, see_other_redirect
 from ops.console.handlers import Routes, breadcrumbs, parent_prefix, render
+from ops.console.pages.leaked_keys import read_key_reports
 from ops.console.permissions import probe_concurrently, probe_permissions
 from ops.console.responses import FolderPage
 from ops.console.store import ConsoleError, Query, StoreClient, result_or_default
@@ -176,6 +177,7 @@ async def _rewind_preview_page(request: Request, store: StoreClient) -> Response
         changes=changes[:PREVIEW_ROWS_MAX],
         by=by,
         requester=by or query.get("requester", ""),
+        key_reports=await read_key_reports(store, by or query.get("requester", "")),
         may_be_cut="may_be_cut" in query,
         with_settings=with_settings,
         failed_actions=_FAILED_ACTIONS,

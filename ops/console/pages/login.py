@@ -135,12 +135,14 @@ class LoginPages:
                 _is_permitted(store.iam("ListUsers", MaxItems="1")),
                 _caller_name(store),
             )
+            is_observer = is_operator and caller != "root" and await _is_observer(store)
         except CredentialsInvalid as invalid:
             raise invalid.error from invalid
         finally:
             store.close()
         details = {
             "is_operator": is_operator,
+            "is_observer": is_observer,
             "can_manage_users": can_manage_users,
             "is_root": caller == "root",
             "name": caller.rpartition("/")[2],
@@ -241,6 +243,11 @@ async def _is_permitted(request: Awaitable[Any]) -> bool:
     except (ConsoleError, CredentialsInvalid):
         return False
     return True
+
+
+async def _is_observer(store: StoreClient) -> bool:
+    caller = await result_or_default(store.admin_request("GET", "v1/caller"), None)
+    return caller is not None and caller.get("rights") == "observer"
 
 
 async def _caller_name(store: StoreClient) -> str:

@@ -46,6 +46,7 @@ def test_damage_by_a_stolen_key_is_undone_by_clicking(store, console, window):
         assert window.faults() == {}
         window.click("#activity tr:has(strong) a")  # the only burst that changed settings
         window.wait_for_text(f"made by: {user.key}")
+        window.wait_for_text("Revoke the key")
         window.click("Keep settings")
         window.wait_for_text("may delete the restored objects again")
         window.click("Restore settings")

@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from gateway.metadata.bucket_history.change_feed import FeedChange, FeedPage
+from ops.admin.access_keys import short_owner
 from ops.admin.bucket_history.activity import ActivityPage, Burst, find_bursts
 from ops.admin.bucket_history.models import BucketHistoryView
 from ops.cli.admin.bucket_history.prompts import (
@@ -93,7 +94,7 @@ def _print_summary(options: AdminOptions, bucket: str, bursts: list[Burst]) -> N
         print_message("no changes")
         return
     print_table(
-        ("after", "by", "seconds", "created", "overwritten", "deleted", "other"),
+        ("after", "by", "owner", "seconds", "created", "overwritten", "deleted", "other"),
         (row for burst in bursts for row in _burst_rows(burst)),
         optional=("seconds", "created"),
     )
@@ -111,6 +112,7 @@ def _burst_rows(burst: Burst) -> Iterator[tuple[object, ...]]:
     yield (
         exact_time_text(burst.first_us - 1),
         burst.requester or "unknown",
+        short_owner(burst.owner) or "-",
         (burst.last_us - burst.first_us) // 1_000_000,
         burst.created,
         burst.overwritten,
@@ -118,7 +120,7 @@ def _burst_rows(burst: Burst) -> Iterator[tuple[object, ...]]:
         ", ".join(other),
     )
     if burst.first_loss_us is not None and burst.first_loss_us > burst.first_us:
-        yield (exact_time_text(burst.first_loss_us - 1), *[""] * 5, "its first loss")
+        yield (exact_time_text(burst.first_loss_us - 1), *[""] * 6, "its first loss")
 
 
 def _print_changes(

@@ -53,7 +53,9 @@ def test_activity_names_requesters_and_warns_when_it_is_partial(cursor):
 
 def test_preview_warns_if_the_burst_may_have_begun_earlier():
     responses = {"rewind-preview": RewindPreview(NOW_US, (), RewindTotals(), None)}
-    text = page("/history/preview?bucket=b&at=s&requester=app&may_be_cut=on", responses)
+    text = page(
+        "/history/preview?bucket=b&at=s&requester=ostraka/anonymous&may_be_cut=on", responses
+    )
     assert "may have begun earlier" in text
     assert text.count("may_be_cut=on") == 4, "each option keeps the warning"
 

@@ -6,7 +6,7 @@ import json
 import re
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import httpx
 import pytest
@@ -18,6 +18,7 @@ from ops.admin.api.auth import BODY_BYTES_MAX, REGION, authenticate
 from ops.admin.api.routing import BackendReadinessGate, SignedRoute, openapi_schema
 from ops.admin.errors import AdminError
 from ops.cli.admin.client import signature_timestamp
+from placement.cluster_map import NEWEST_FORMAT
 from placement.runtime.clock import SystemClock
 
 ROUTES = [route for router in ROUTERS for route in router.routes]
@@ -26,10 +27,14 @@ ROUTES = [route for router in ROUTERS for route in router.routes]
 def send(method, path, content=b"", *, signed=True):
     """Send one request to an admin application whose backend knows only root."""
     root = SimpleNamespace(secret="secret", principal=SimpleNamespace(is_root=True, arn="root"))
-    metadata = SimpleNamespace(identity=AsyncMock(return_value=root))
+    metadata = SimpleNamespace(identity=AsyncMock(return_value=root), key_uses=Mock())
+    topology = Mock(refresh=AsyncMock(), map=Mock(stored_format=NEWEST_FORMAT - 1))
     gate = BackendReadinessGate()
     gate.backend = cast(
-        "Any", SimpleNamespace(clients=SimpleNamespace(metadata=metadata, clock=SystemClock()))
+        "Any",
+        SimpleNamespace(
+            clients=SimpleNamespace(metadata=metadata, topology=topology, clock=SystemClock())
+        ),
     )
     headers = {"host": "admin", "content-type": "application/json"}
     if signed:
@@ -114,3 +119,9 @@ def test_a_malformed_query_is_rejected(query):
     with pytest.raises(AdminError) as raised:
         asyncio.run(authenticate(Request(scope), cast("Any", None), cast("Any", None)))
     assert (raised.value.status, raised.value.reason) == (400, "invalid_query")
+
+
+def test_granting_admin_rights_needs_a_finished_upgrade():
+    grant = json.dumps({"kind": "user", "name": "ada", "rights": "observer"}).encode()
+    response = send("POST", "/api/v1/administrators", grant)
+    assert (response.status_code, response.json()["reason"]) == (409, "upgrade_unfinished")
