@@ -23,6 +23,7 @@ from gateway.ldap.errors import DirectoryError
 from gateway.metadata.identities.admin_grants import read_admin_grants
 from gateway.metadata.identities.callers import ldap_user_arn
 from gateway.metadata.identities.ldap_records import read_user_attachments
+from gateway.metadata.identities.sessions import LDAP_SESSION_SECONDS_MAX
 from gateway.metadata.keys import ROOT_ACCOUNT_ID
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import Provenance
@@ -31,7 +32,6 @@ SIGN_IN_ACTION: Final = "AssumeRoleWithLDAPIdentity"
 SIGN_IN_METHODS_ACTION: Final = "GetSignInMethods"
 WRONG_PASSWORD_MESSAGE: Final = "The user name or password is wrong, or the account is disabled."  # noqa: S105
 _SESSION_SECONDS_DEFAULT: Final = 3600
-_SESSION_SECONDS_MAX: Final = 365 * 86_400
 _NAME_LENGTH_MAX: Final = 256
 _PASSWORD_LENGTH_MAX: Final = 1024
 
@@ -51,7 +51,7 @@ async def _assume_role_with_ldap_identity(call: ActionCall) -> ActionResult:
     if not name.isprintable():
         raise IamError(IamErrorCode.VALIDATION, "LDAPUsername must be printable text.")
     policy = pack_minio_session_policy(call)
-    seconds = form.number("DurationSeconds", iam.SESSION_SECONDS_MIN, _SESSION_SECONDS_MAX)
+    seconds = form.number("DurationSeconds", iam.SESSION_SECONDS_MIN, LDAP_SESSION_SECONDS_MAX)
     # Read the grants first, so that settings from before a grant never lead to its rights.
     admins = await read_admin_grants(metadata.metastore)
     settings = await metadata.ldap.read_settings()

@@ -24,7 +24,7 @@ from gateway.iam.condition_keys import build_access_request
 from gateway.iam.responses import ActionResult
 from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import load_trust_policy, pack_policy
-from gateway.metadata.identities.sessions import NewSession
+from gateway.metadata.identities.sessions import SESSION_SECONDS_MAX, NewSession
 from gateway.s3.headers import format_iso8601
 from gateway.s3.message import Provenance
 
@@ -37,7 +37,6 @@ _ROOT_SESSION_SECONDS_MAX: Final = 3600
 _CHAINED_SESSION_SECONDS_MAX: Final = 3600
 """Maximum session duration with role chaining, in which one role assumes another."""
 _ROLE_SECONDS_DEFAULT: Final = 3600
-_MINIO_SESSION_SECONDS_MAX: Final = 7 * 24 * 3600
 ASSUME_ROLE: Final = "sts:AssumeRole"
 
 
@@ -228,7 +227,7 @@ async def _issue_minio_session(call: ActionCall) -> ActionResult:
     if principal.session is not None or evaluate(principal.policies, access_request).denied:
         raise iam.access_denied_error(principal.arn, ASSUME_ROLE, "*")
     policy = pack_minio_session_policy(call)
-    seconds = form.number("DurationSeconds", iam.SESSION_SECONDS_MIN, _MINIO_SESSION_SECONDS_MAX)
+    seconds = form.number("DurationSeconds", iam.SESSION_SECONDS_MIN, SESSION_SECONDS_MAX)
     session = call.metadata.accounts.sessions.issue(
         principal.account_id,
         principal.user_id,

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from gateway.metadata.identities.administrators import disable_administrator_keys
 from gateway.metadata.identities.credentials import CredentialFactory
 from gateway.metadata.identities.root_keys import change_root_keys
 from gateway.metadata.sealing import SealingKey
@@ -186,6 +187,10 @@ class _KeyRotationSteps:
             await change_root_keys(clients.metastore, factory, keep=0, add=True)
             await save_newest_root_key(context, factory)
             context.report("all sessions have ended, and root has new keys")
+            if deleted := await disable_administrator_keys(clients.metadata.identities):
+                context.report(
+                    f"deleted the keys of administrators and observers: {', '.join(deleted)}"
+                )
         finally:
             await delivery
         return replace(rotation, phase=KeyPhase.RESEAL)

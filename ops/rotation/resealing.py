@@ -8,6 +8,7 @@ import msgspec
 from gateway.kms.ring import KeyRing
 from gateway.metadata import keys
 from gateway.metadata.errors import SecretDecryptionFailed
+from gateway.metadata.identities.key_revocation import is_store_root_key
 from gateway.metadata.identities.ldap_records import LdapSettingsRecord
 from gateway.metadata.records import (
     AccessKeyRecord,
@@ -92,10 +93,7 @@ async def list_exposed_secrets(metastore: Metastore, before_ms: int) -> dict[str
         return [record async for _, record in found if getattr(record, field)]
 
     def is_exposed(key: AccessKeyRecord) -> bool:
-        is_root = (
-            key.account_id == keys.ROOT_ACCOUNT_ID and not key.user_id and not key.service_account
-        )
-        return key.is_active and key.created_ms <= latest_ms and not is_root
+        return key.is_active and key.created_ms <= latest_ms and not is_store_root_key(key)
 
     return {
         "access_keys": [one.access_key for one in await read(keys.ACCESS_KEYS) if is_exposed(one)],

@@ -8,6 +8,8 @@ import binascii
 from base64 import b64decode, urlsafe_b64encode
 from typing import NamedTuple
 
+import msgspec
+
 from gateway.domain.ldap.accounts import is_ldap_user_id
 from gateway.metadata.errors import SecretDecryptionFailed
 from gateway.metadata.identities.credentials import CredentialFactory
@@ -99,7 +101,14 @@ class SessionTokens:
             session = decode(SessionRecord, plain)
         except (SecretDecryptionFailed, RecordError, binascii.Error, ValueError):
             return None
-        return session if retired_ms is None or _may_predate(session, retired_ms) else None
+        if retired_ms is None:
+            return session
+        # A retired key must not be able to forge an administrator's session.
+        return (
+            msgspec.structs.replace(session, grant_ids=())
+            if _may_predate(session, retired_ms)
+            else None
+        )
 
 
 def _may_predate(session: SessionRecord, retired_ms: int) -> bool:

@@ -41,7 +41,7 @@ _COMMAND_HEADINGS: Final = {
         "Buckets and objects": "bucket object destination remote kms-key",
         "Drives and settings": "drive scheme settings",
         "Clusters": "node map init key migrate metadata",
-        "Maintenance": "ok-to-stop upgrade",
+        "Maintenance": "ok-to-stop upgrade secrets",
         "Backup and recovery": "backup rebuild orphans",
     },
 }

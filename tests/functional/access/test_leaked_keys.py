@@ -1,5 +1,7 @@
 """Finding and revoking an access key by its ID alone, with the command line and the console."""
 
+import re
+
 import pytest
 
 from tests.functional.console.test_console_objects import signed_in
@@ -92,7 +94,9 @@ def test_history_names_the_owner_and_the_preview_revokes_the_key(store):
     store.admin("bucket", "history", "photos", "--keep", "1d")
     store.admin("bucket", "snapshot", "create", "photos", "before")
     client_for(store.endpoint, credentials[1]).put_object(Bucket="photos", Key="k")
-    assert f"{key}  user/web" in store.run_admin("bucket", "changes", "photos", "--summary").stdout
+    assert re.search(
+        f"{key} .* user/web", store.run_admin("bucket", "changes", "photos", "--summary").stdout
+    )
     preview = f"/history/preview?bucket=photos&at=before&by={key}"
     with console_of(store) as console, signed_in(console, *store.credentials) as (client, _):
         assert "user/web" in client.get("/history?bucket=photos").text

@@ -1,22 +1,24 @@
-"""Rotates the keys and the CA of three machines, and locks one of them out."""
+"""Rotates the keys and the CA of three machines, and revokes every kind of credential."""
 
 import asyncio
-import json
 import shutil
-import ssl
-from contextlib import ExitStack, closing, suppress
-from http.client import HTTPSConnection
-from pathlib import Path
+import time
+from contextlib import ExitStack
 
 import pytest
 
 from ops.cli.admin.cluster_gateway import read_root_credentials
+from ops.console.store import StoreEndpoints
 from ops.machine.directory import MachineDirectory
 from ops.store.session import cluster_session
-from placement.errors import PeerUnavailable
-from placement.rpc.client import RpcClient
-from placement.rpc.handshake import ClusterKey, TcpEndpoint
+from tests.functional.console_server import console_at
+from tests.functional.openid_provider import openid_provider
+from tests.functional.up.credentials import CredentialSet, admin_url, copy_directory, ports_open_to
+from tests.support import warm_start
 from tests.support.cluster_clients import BUCKET, Clients, check_all
+from tests.support.ldap_server import ldap_server, needs_slapd
+from tests.support.ldap_store import set_arguments
+from tests.support.minio_admin import AdminApi
 from tests.support.rotations import (
     client_at,
     find_secrets_opened_by,
@@ -26,39 +28,9 @@ from tests.support.rotations import (
     run_secrets,
     session_keys,
 )
+from tests.support.store_process import CLEAN_ENVIRONMENT
 
 pytestmark = pytest.mark.faults
-
-
-def ports_open_to(copy, machine):
-    """Return the internal ports of `machine` that accept the keys in a copy of a directory."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    context.load_cert_chain(copy.certificate, copy.key)
-    port_of, accepted = copy.settings().internal_port, set()
-    for purpose in ("etcd", "etcd peers"):
-        connection = HTTPSConnection(machine.address, port_of(purpose), context=context, timeout=20)
-        with suppress(ssl.SSLError, ConnectionResetError, BrokenPipeError), closing(connection):
-            connection.request("GET", "/version")
-            connection.getresponse()
-            accepted.add(purpose)
-
-    async def call_node():
-        node = TcpEndpoint(
-            machine.address, port_of("node"), ClusterKey(copy.cluster_key.read_bytes()), context
-        )
-        await (await RpcClient.connect(node, name="admin", timeout_seconds=1.5)).close()
-
-    with suppress(PeerUnavailable):
-        asyncio.run(call_node())
-        accepted.add("node")
-    return accepted
-
-
-def copy_directory(machine, path):
-    return MachineDirectory(
-        Path(shutil.copytree(machine.state, path, ignore=shutil.ignore_patterns("etcd")))
-    )
 
 
 def test_planned_rotations_fail_no_request_and_end_the_old_keys(cluster, machines, tmp_path):
@@ -92,30 +64,127 @@ def test_rotation_names_a_machine_that_is_off(cluster, machines, tmp_path):
     cluster.objects.check(machines)
 
 
-def test_copy_of_a_locked_out_machine_gets_nothing(cluster, machines, tmp_path):
+def on_key(*words):
+    return lambda given: given.here.admin("access-key", *words, given.key[0])
+
+
+def replace_key(*words):
+    return lambda given: run_secrets(given.here.state, *words, "--export", given.folder / "new.key")
+
+
+def delete_service_account(given):
+    given.iam.delete_access_key(UserName=given.name, AccessKeyId=given.keys["service-account"][0])
+
+
+def delete_role(given):
+    given.iam.delete_role_policy(RoleName=given.name, PolicyName="all")
+    given.iam.delete_role(RoleName=given.name)
+
+
+def delete_directory_user(given):
+    given.ldap.manage("delete", given.dn)
+    given.here.admin("ldap", "sync")
+
+
+def revoke_join_tokens(given):
+    for machine, token in given.tokens.items():
+        warm_start.run(
+            ["invite", "--dir", str(machine.state), "--revoke", str(token)], CLEAN_ENVIRONMENT, 60
+        )
+
+
+def rotate_root_keys(given):
+    run_secrets(given.here.state, "rotate-root-keys")
+    run_secrets(given.here.state, "rotate-root-keys", "--finish")
+
+
+KEY = "key url cookie session service-account"
+REVOKED_KEY = f"{KEY} minio-session role-session chained-session"
+ROOT = "root root-admin root-session"
+CLUSTER_KEY = "machine-key join-token admin-session"
+LEAK = f"{CLUSTER_KEY} {ROOT} admin-key session minio-session role-session chained-session openid-session ldap-session"
+REVOCATIONS = {
+    "disable": (on_key("disable"), KEY),
+    "delete-key": (lambda given: on_key("delete", "--user", given.name)(given), KEY),
+    "revoke": (on_key("revoke"), REVOKED_KEY),
+    "revoke-created": (on_key("revoke", "--with-created"), f"{REVOKED_KEY} created-key"),
+    "delete-service-account": (delete_service_account, "service-account"),
+    "delete-user": (
+        lambda given: AdminApi(given.here.url, *given.root)(
+            "DELETE", "remove-user", accessKey=given.name
+        ),
+        f"{KEY} minio-session",
+    ),
+    "delete-role": (delete_role, "role-session chained-session openid-session"),
+    "delete-directory-user": (delete_directory_user, "ldap-session admin-session"),
+    "remove-grant": (
+        lambda given: given.here.admin("administrator", "remove", given.grant),
+        "admin-key",
+    ),
+    "revoke-tokens": (revoke_join_tokens, "join-token"),
+    "rotate-root": (rotate_root_keys, ROOT),
+    "rotate-key": (replace_key("rotate-cluster-key"), CLUSTER_KEY),
+    "leak": (replace_key("rotate-cluster-key", "--leaked"), LEAK),
+    "lock-out": (replace_key("lock-out", "m1"), f"{LEAK} machine-certificate"),
+}
+"""Each way of taking access away, and the credentials that it ends. All others must keep working."""
+DOCUMENTED_SECONDS = 5
+
+
+def assert_rejected_in_time(given, machines, expected):
+    """Only a probe that began after the documented time can fail, however slow this machine is."""
+    deadline = time.monotonic() + DOCUMENTED_SECONDS
+    for machine in machines:
+        is_late = time.monotonic() > deadline
+        while (rejected := given.find_rejected(machine)) != expected and not is_late:
+            is_late = time.monotonic() > deadline
+        assert rejected == expected, f"{given.name} on {machine.name}"
+
+
+@needs_slapd
+@pytest.mark.timeout(900)
+def test_each_revocation_ends_its_credentials_on_every_machine(cluster, machines, tmp_path):
     stolen, *staying = machines
-    copy, here = copy_directory(stolen, tmp_path / "copy"), staying[0].state
-    old_key, old_root = copy.cluster_key.read_bytes(), read_root_credentials(stolen.state)
-    export = "--export", tmp_path / "new.key"
-    assert "has no machine" in run_secrets(here, "lock-out", "m9", *export, status=1).output
-    assert "is this machine" in run_secrets(here, "lock-out", "m2", *export, status=1).output
+    here = staying[0]
+    for name, reason in (("m9", "has no machine"), ("m2", "is this machine")):
+        assert (
+            reason
+            in run_secrets(
+                here.state, "lock-out", name, "--export", tmp_path / "key", status=1
+            ).output
+        )
+    with ExitStack() as stack:
+        ldap, provider = (
+            stack.enter_context(ldap_server(tmp_path)),
+            stack.enter_context(openid_provider()),
+        )
+        here.admin(*set_arguments(ldap.settings, ldap.certificate))
+        consoles = {
+            one: stack.enter_context(
+                console_at(StoreEndpoints(one.url, admin_url(one), "us-east-1"))
+            )
+            for one in machines
+        }
+        for name, (revoke, ended) in REVOCATIONS.items():
+            given = CredentialSet(name, machines, ldap, provider, consoles, tmp_path / name)
+            assert_rejected_in_time(given, machines, set())
+            revoke(given)
+            assert_rejected_in_time(
+                given, staying if name == "lock-out" else machines, set(ended.split())
+            )
 
-    result = json.loads(run_secrets(here, "lock-out", "m1", *export, "--json").stdout)
-    cluster.objects.credentials.write_text(json.dumps(result["root"]))
-    cluster.objects.check(staying)
-    for machine in staying:
-        assert ports_open_to(copy, machine) == set()
-        assert not is_accepted(machine.url, forge_root_session(old_key))
-        assert not is_accepted(machine.url, (old_root.access_key, str(old_root.secret_key)))
-    assert copy.cluster_key.read_bytes() == (stolen.state / "cluster.key").read_bytes()
+        old_key = (stolen.state / "cluster.key").read_bytes()
+        assert not is_accepted(here.url, forge_root_session(old_key))
+        assert asyncio.run(find_opened_secrets(here, old_key)) == set()
 
-    async def find_secrets():
-        async with cluster_session(MachineDirectory(here).cluster_settings()) as clients:
-            return await find_secrets_opened_by(clients.metastore, old_key)
+        root = warm_start.run(["root-keys", "--dir", str(here.state)], CLEAN_ENVIRONMENT, 60)
+        cluster.objects.credentials.write_text(root.stdout)
+        stolen.kill()
+        shutil.rmtree(stolen.state)
+        stolen.up("--join", here.invite()).await_output("ready http://")
+        cluster.objects.check(machines)
 
-    assert asyncio.run(find_secrets()) == set()
 
-    stolen.kill()
-    shutil.rmtree(stolen.state)
-    stolen.up("--join", staying[0].invite()).await_output("ready http://")
-    cluster.objects.check(machines)
+async def find_opened_secrets(machine, cluster_key):
+    async with cluster_session(MachineDirectory(machine.state).cluster_settings()) as clients:
+        return await find_secrets_opened_by(clients.metastore, cluster_key)

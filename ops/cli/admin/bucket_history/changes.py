@@ -94,7 +94,7 @@ def _print_summary(options: AdminOptions, bucket: str, bursts: list[Burst]) -> N
         print_message("no changes")
         return
     print_table(
-        ("after", "by", "owner", "seconds", "created", "overwritten", "deleted", "other"),
+        ("after", "by", "seconds", "created", "overwritten", "deleted", "other", "owner"),
         (row for burst in bursts for row in _burst_rows(burst)),
         optional=("seconds", "created"),
     )
@@ -112,15 +112,15 @@ def _burst_rows(burst: Burst) -> Iterator[tuple[object, ...]]:
     yield (
         exact_time_text(burst.first_us - 1),
         burst.requester or "unknown",
-        short_owner(burst.owner) or "-",
         (burst.last_us - burst.first_us) // 1_000_000,
         burst.created,
         burst.overwritten,
         burst.deleted,
         ", ".join(other),
+        short_owner(burst.owner),
     )
     if burst.first_loss_us is not None and burst.first_loss_us > burst.first_us:
-        yield (exact_time_text(burst.first_loss_us - 1), *[""] * 6, "its first loss")
+        yield (exact_time_text(burst.first_loss_us - 1), *[""] * 5, "its first loss", "")
 
 
 def _print_changes(
