@@ -100,6 +100,7 @@ async def _authenticate(
         throttle.record_failure(name, address, clock.monotonic())
         raise IamError(IamErrorCode.ACCESS_DENIED, WRONG_PASSWORD_MESSAGE)
     throttle.record_success(name, address, clock.monotonic())
+    user = await call.metadata.ldap.identify(user)
     known = await call.metadata.ldap.read_user(user.user_id)
     if known is not None and not set(known.groups) <= set(user.groups):
         await directory.run(

@@ -12,7 +12,7 @@ from gateway.domain.identity import iam
 from gateway.domain.identity.iam import IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import ARN_PREFIX, managed_policy
 from gateway.domain.ldap import names
-from gateway.domain.ldap.accounts import AccountState, DirectoryUser, find_entry_id
+from gateway.domain.ldap.accounts import AccountState, DirectoryUser, find_entry_ids
 from gateway.domain.ldap.settings import (
     PASSWORD_SETTING,
     LdapSettings,
@@ -30,7 +30,7 @@ from gateway.metadata.identities.ldap_records import (
     LdapEntryKind,
     read_user_attachments,
 )
-from gateway.metadata.identities.policies import pack_policy
+from gateway.metadata.identities.policies import load_identity_policy, pack_policy
 from gateway.metadata.identities.records import draft_iam_record
 from gateway.metadata.keys import ROOT_ACCOUNT_ID
 from gateway.metadata.store import Metadata
@@ -90,7 +90,7 @@ class LdapAdministration:
         user = await self.look_up(lambda lookups: lookups.find_user(name_or_dn))
         if user is None:
             raise _no_such_entry_error(LdapEntryKind.USER, name_or_dn)
-        return user
+        return await self.records.identify(user)
 
     async def register_key_owner(self, user: DirectoryUser) -> None:
         """Store a user's current state, which must precede the creation of an access key."""
@@ -160,17 +160,44 @@ class LdapAdministration:
         """Return the DN of a user or group, and for a user also the entry's ID."""
         _require_plain_text(name_or_dn)
         settings = await self.require_settings()
+        if kind is LdapEntryKind.GROUP:
+            group = await self.look_up(
+                lambda lookups: lookups.find_entry(name_or_dn, settings.group_bases), settings
+            )
+            return None if group is None else (group.dn, "")
 
-        def look_up(lookups: DirectoryLookups) -> tuple[str, str] | None:
-            if kind is LdapEntryKind.GROUP:
-                group = lookups.find_entry(name_or_dn, settings.group_bases)
-                return None if group is None else (group.dn, "")
-            if (entry := lookups.find_entry(name_or_dn, settings.user_bases)) is not None:
-                return entry.dn, find_entry_id(entry.attributes)
-            user = lookups.find_user(name_or_dn)
-            return None if user is None else (user.dn, user.entry_id)
+        def look_up(lookups: DirectoryLookups) -> DirectoryUser | None:
+            if (entry := lookups.find_entry(name_or_dn, settings.user_bases)) is None:
+                return lookups.find_user(name_or_dn)
+            entry_ids = find_entry_ids(entry.attributes)
+            return DirectoryUser("", entry.dn, "", AccountState.UNCONFIRMED, entry_ids=entry_ids)
 
-        return await self.look_up(look_up, settings)
+        user = await self.look_up(look_up, settings)
+        return None if user is None else (user.dn, (await self.records.identify(user)).entry_id)
+
+    async def explain_unmatched(self, records: Sequence[LdapAttachmentRecord]) -> list[str]:
+        """Return for each attachment why it applies to nobody, or "" if it can apply."""
+        if not records:
+            return []
+        return await self.look_up(
+            lambda lookups: [
+                lookups.explain_unmatched(each.dn, is_group=each.kind is LdapEntryKind.GROUP)
+                for each in records
+            ]
+        )
+
+    async def list_denying_attachments(self) -> list[LdapAttachmentRecord]:
+        """Return the attachments that have a Deny statement. Built-in policies have none."""
+        records = await self.records.list_attachments()
+        own = sorted({each for one in records for each in one.attached if not managed_policy(each)})
+        denying = {
+            policy.record.unique_id
+            for policy in await self._identities.get_entities_by_ids(ROOT_ACCOUNT_ID, own)
+            if policy is not None
+            for statement in load_identity_policy(policy.record.document).statements
+            if not statement.allows
+        }
+        return [each for each in records if each.denies_all or denying.intersection(each.attached)]
 
     async def attachments_of(self, user: DirectoryUser) -> list[LdapAttachmentRecord]:
         """Return the attachments of a user's DN and of its groups."""

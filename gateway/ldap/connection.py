@@ -1,7 +1,6 @@
 """One blocking connection to an LDAP server. This is the only module that uses ldap3."""
 
 import contextlib
-import re
 import ssl
 import time
 from collections.abc import Iterator, Sequence
@@ -9,7 +8,6 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 import ldap3
-import ldap3.operation.search
 from ldap3.core.exceptions import LDAPException, LDAPInvalidFilterError
 
 from gateway.domain.ldap.accounts import Attributes
@@ -28,15 +26,6 @@ _SERVER_FAULT_CODES: Final = frozenset({51, 52})
 _ACTIVE_DIRECTORY_CAPABILITY: Final = b"1.2.840.113556.1.4.800"
 
 
-def _decode_filter_value(value: bytes) -> bytes:
-    return re.sub(rb"\\([0-9A-Fa-f]{2})", lambda found: bytes.fromhex(found[1].decode()), value)
-
-
-# ldap3 2.10.2rc4 sends the escapes in a filter's values without decoding them, so that nothing
-# matches a name with a parenthesis or a DN with a backslash.
-ldap3.operation.search.prepare_filter_for_sending = _decode_filter_value
-
-
 class Entry(NamedTuple):
     """A directory entry. `dn` is in normal form, and `raw_dn` is spelled as the server sent it."""
 
@@ -51,9 +40,17 @@ class _ContextTls(ldap3.Tls):  # type: ignore[misc]
     def __init__(self, context: ssl.SSLContext, host: str) -> None:
         super().__init__()
         self._context, self._host = context, host
+        self.failure: ssl.SSLError | None = None
+        """The error of the handshake, which ldap3 passes on only as text in nested tuples."""
 
     def wrap_socket(self, connection: Any, do_handshake: bool = False) -> None:
-        connection.socket = self._context.wrap_socket(connection.socket, server_hostname=self._host)
+        try:
+            connection.socket = self._context.wrap_socket(
+                connection.socket, server_hostname=self._host
+            )
+        except ssl.SSLError as error:
+            self.failure = error
+            raise
 
 
 @lru_cache(maxsize=4)
@@ -80,12 +77,13 @@ class LdapConnection:
         self._address = address
         self._deadline = deadline
         context = _create_tls_context(settings.ca, settings.verifies_certificate)
+        self._tls = _ContextTls(context, address.host)
         with self._translate_errors():
             server = ldap3.Server(
                 f"[{address.host}]" if ":" in address.host else address.host,
                 address.port,
                 use_ssl=settings.uses_ldaps,
-                tls=_ContextTls(context, address.host),
+                tls=self._tls,
                 get_info=ldap3.NONE,
                 connect_timeout=TIMEOUT_SECONDS,
             )
@@ -144,16 +142,17 @@ class LdapConnection:
             raise self._result_error(f"the search in {base}")
         return entries
 
-    def read(self, dn: str, attributes: Sequence[str] = ()) -> Entry | None:
-        """Return an entry, or None if the server says that it does not exist."""
-        code, entries = self._search(dn, "(objectClass=*)", ldap3.BASE, attributes, 1)
-        if code == _NO_SUCH_OBJECT:
-            return None
-        if code != _SUCCESS:
+    def read(
+        self, dn: str, attributes: Sequence[str] = (), query: str = "(objectClass=*)"
+    ) -> Entry | None:
+        """Return an entry, or None if it is missing, hidden or does not match `query`.
+
+        Some servers answer noSuchObject for a hidden entry, and others success for a missing one.
+        """
+        code, entries = self._search(dn, query, ldap3.BASE, attributes, 1)
+        if code not in (_SUCCESS, _NO_SUCH_OBJECT):
             raise self._result_error(f"reading {dn}")
-        if not entries:
-            raise DirectoryError(f"the lookup account may not read {dn}")
-        return entries[0]
+        return next(iter(entries), None)
 
     def has_referral(self, base: str, query: str) -> bool:
         """Return whether a search leaves out a part of the base that is on another server.
@@ -210,7 +209,13 @@ class LdapConnection:
         except LDAPInvalidFilterError as error:
             raise DirectoryError(f"a search filter is invalid: {error}") from None
         except Exception as error:  # ldap3's decoder raises built-in errors for malformed responses
-            raise DirectoryUnreachable(f"{self._address} cannot be reached: {error}") from None
+            raise DirectoryUnreachable(self._describe_failure(self._tls.failure or error)) from None
+
+    def _describe_failure(self, error: Exception) -> str:
+        if isinstance(error, ssl.SSLCertVerificationError):
+            reason = error.verify_message.rstrip(".")
+            return f"the certificate of {self._address} was rejected: {reason}"
+        return f"{self._address} cannot be reached: {error}"
 
 
 def _convert_entry(found: Any) -> Entry:

@@ -12,8 +12,9 @@ from gateway.domain.ldap.accounts import (
     ACCOUNT_ATTRIBUTES,
     AccountState,
     DirectoryUser,
-    find_entry_id,
+    find_entry_ids,
     is_account_disabled,
+    may_be_lockout,
 )
 from gateway.domain.ldap.settings import LdapSettings
 from gateway.ldap.errors import DirectoryError, InvalidUserEntry
@@ -34,7 +35,7 @@ class DirectoryLookups:
         self._settings = settings
         self._now_ms = now_ms
         self._name_attribute = names.find_name_attribute(settings.user_filter)
-        self._attributes = tuple(filter(None, (*ACCOUNT_ATTRIBUTES, self._name_attribute)))
+        self._attributes = sorted({*ACCOUNT_ATTRIBUTES, "uid", self._name_attribute} - {""})
         self._parents_by_group: dict[str, list[Entry]] = {}
         self._working_searches: set[tuple[str, str]] = set()
         self._are_groups_visible = False
@@ -85,6 +86,16 @@ class DirectoryLookups:
             return None
         return self._connection.read(names.normalize_dn(dn), self._attributes)
 
+    def explain_unmatched(self, dn: str, *, is_group: bool) -> str:
+        """Return why no search for a user, or for a user's groups, can find a DN, or else ""."""
+        settings, kind = self._settings, "group" if is_group else "user"
+        if self.find_entry(dn, settings.group_bases if is_group else settings.user_bases) is None:
+            return f"it is not below the {kind} search base, or the lookup account may not see it"
+        query = names.match_any_filter(settings.group_filter if is_group else settings.user_filter)
+        if self._connection.read(names.normalize_dn(dn), (), query) is None:
+            return f"it does not match the {kind} filter {query}"
+        return ""
+
     def recheck(self, known: DirectoryUser, *, trusts_empty_results: bool = False) -> DirectoryUser:
         """Return the current state of a known user, who may have been moved or renamed."""
         try:
@@ -105,11 +116,13 @@ class DirectoryLookups:
                 settings = self._settings
                 self._verify_absence(known.dn, settings.user_bases, settings.user_filter)
             return known._replace(state=AccountState.REMOVED)
-        user = self._describe_user(entry, known.name)
+        user = self._describe_user(entry, known.name)._replace(entry_ids=())
         if user.state is not AccountState.ACTIVE:
+            if known.state is AccountState.ACTIVE and not trusts_empty_results:
+                self._verify_lock(known, entry)
             # A new name is validated, and therefore stored, only when the account is active.
             return user._replace(name=known.name, entry_id=known.entry_id, groups=known.groups)
-        if known.entry_id and not user.entry_id:
+        if known.entry_id and known.entry_id not in find_entry_ids(entry.attributes):
             if not trusts_empty_results:
                 raise DirectoryError(f"the lookup account may no longer read the ID of {user.dn}")
             return known._replace(state=AccountState.REMOVED)
@@ -123,8 +136,24 @@ class DirectoryLookups:
 
     def _is_replaced(self, known: DirectoryUser) -> bool:
         entry = self.find_entry(known.dn, self._settings.user_bases)
-        entry_id = "" if entry is None else find_entry_id(entry.attributes)
-        return bool(known.entry_id and entry_id) and entry_id != known.entry_id
+        return entry is not None and known.is_other_entry(find_entry_ids(entry.attributes))
+
+    def _verify_lock(self, known: DirectoryUser, entry: "Entry") -> None:
+        """Raise DirectoryError if the only change of a user may be a lockout after wrong passwords.
+
+        A negated filter matches only if the lookup account has the right to search the attribute.
+        """
+        if (
+            may_be_lockout(entry.attributes, self._now_ms)
+            and self._connection.read(entry.raw_dn, (), "(!(pwdFailureTime=*))") is None
+            # Users must not be able to keep their permissions by locking themselves out.
+            and any(each.dn == known.dn for each in self._search_users(known.name))
+            and self._find_groups(known.name, entry) == known.groups
+        ):
+            raise DirectoryError(
+                f"{entry.dn} is locked, and the lookup account may not read pwdFailureTime,"
+                " which shows whether wrong passwords caused that"
+            )
 
     def _find_known_entry(self, known: DirectoryUser) -> "Entry | None":
         """Return a user's entry if the user filter matches it, or may exclude it as disabled."""
@@ -134,7 +163,7 @@ class DirectoryLookups:
                 (
                     each
                     for each in entries
-                    if each and known.may_be(each.dn, find_entry_id(each.attributes))
+                    if each and known.may_be(each.dn, find_entry_ids(each.attributes))
                 ),
                 None,
             )
@@ -237,11 +266,13 @@ class DirectoryLookups:
 
     def _describe_user(self, entry: "Entry", given_name: str) -> DirectoryUser:
         name = self._name_of(entry) or names.fold_text(given_name)
+        entry_ids = find_entry_ids(entry.attributes)
         user = DirectoryUser(
             name,
             entry.dn,
-            find_entry_id(entry.attributes),
+            next(iter(entry_ids), ""),
             AccountState.DISABLED,
+            entry_ids=entry_ids,
             directory_id=self._settings.directory_id,
         )
         if self._is_disabled(entry):
@@ -262,6 +293,8 @@ class DirectoryLookups:
         )
         groups: set[str] = set()
         pending = self._search_groups(name, user)
+        if (uid := self._find_member_uid(user)) not in ("", name):
+            pending += self._search_groups(uid, user)
         while pending:
             group = pending.pop()
             if group.dn in groups:
@@ -274,6 +307,14 @@ class DirectoryLookups:
                     self._parents_by_group[group.dn] = self._search_groups(group.raw_dn, group)
                 pending += self._parents_by_group[group.dn]
         return tuple(sorted(groups))
+
+    def _find_member_uid(self, user: "Entry") -> str:
+        """Return the name under which POSIX groups list a user, if the filters use it, or ""."""
+        settings, uids = self._settings, user.attributes.get("uid", ())
+        is_used = names.compares_with_name(settings.group_filter, "memberuid")
+        # Users may be able to edit an attribute that does not serve for signing in.
+        is_trusted = names.compares_with_name(settings.user_filter, "uid")
+        return uids[0].decode(errors="replace") if uids and is_used and is_trusted else ""
 
     def _search_groups(self, name: str, member: "Entry") -> "list[Entry]":
         query = names.fill_filter(self._settings.group_filter, name=name, dn=member.raw_dn)

@@ -37,5 +37,8 @@ async def check_kms_key(context: Context, request: MinioAdminRequest) -> None:
 
 async def check_bucket_policy(context: Context, request: MinioAdminRequest) -> None:
     """Validate the bucket policy in the request's body as if it were set on a new bucket."""
-    policy = validate_bucket_policy(request.body, request.required_parameter("bucket"))
+    stored_format = context.objects.topology.map.stored_format
+    policy = validate_bucket_policy(
+        request.body, request.required_parameter("bucket"), stored_format
+    )
     await bind_principals(context.metadata.identities, context.metadata.accounts, policy)

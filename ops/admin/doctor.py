@@ -95,6 +95,8 @@ class DoctorInputs(msgspec.Struct, frozen=True, kw_only=True):
     is_open_without_tls: bool = False
     misspelled_policies: tuple[str, ...] = ()
     """A description of each stored policy that restricts an action which does not exist."""
+    ineffective_attachments: tuple[str, ...] = ()
+    """A description of each Deny that is attached to a DN which no LDAP search finds."""
     is_default_keep_undecided: bool = False
     uncertain_rules: tuple[RuleFormat, ...] = ()
     """The notification rules that may have sent another format before an upgrade."""
@@ -294,6 +296,8 @@ def _check_settings(inputs: DoctorInputs) -> _Findings:
         )
     for description in inputs.misspelled_policies:
         yield description, "users.md"
+    for description in inputs.ineffective_attachments:
+        yield description, "ldap.md"
     if inputs.is_open_without_tls:
         yield (
             "other machines are served without TLS: use --tls-cert, or a proxy",

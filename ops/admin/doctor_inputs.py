@@ -9,11 +9,15 @@ from typing import Final, NamedTuple
 
 from cryptography import x509
 
+from gateway.ldap.administration import LdapAdministration
+from gateway.ldap.directory import Directory
+from gateway.ldap.errors import DirectoryError
 from gateway.metadata.identities.misspelled_policies import find_misspelled_policies
 from gateway.metadata.records import RecordError
 from gateway.metadata.store import Metadata
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.doctor import DoctorInputs, FilesystemInfo
+from ops.admin.ldap import find_ineffective_attachments
 from ops.admin.status import status_response
 from ops.admin.targets import find_uncertain_rules
 from ops.config.process_settings import ProcessSettings
@@ -60,6 +64,7 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
         regions=await backend.deployment.regions() if responds else {},
         is_default_keep_undecided=metadata.quotas.settings.default_keep_seconds is None,
         misspelled_policies=tuple(await _find_misspelled_policies(metadata)) if responds else (),
+        ineffective_attachments=tuple(await _check_attachments(metadata)) if responds else (),
         uncertain_rules=tuple(await find_uncertain_rules(metadata)) if responds else (),
         disks=tuple(_measure_filesystems(settings)),
         descriptors_max=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
@@ -81,6 +86,13 @@ async def _find_misspelled_policies(metadata: Metadata) -> list[str]:
     except (MetastoreUnavailable, RecordError, ValueError) as error:
         found.append(f"the policies cannot be checked: {error}")
     return found
+
+
+async def _check_attachments(metadata: Metadata) -> list[str]:
+    try:
+        return await find_ineffective_attachments(LdapAdministration(metadata, Directory()))
+    except (DirectoryError, MetastoreUnavailable, RecordError) as error:
+        return [f"the LDAP attachments cannot be checked: {error}"]
 
 
 class _NodeTiming(NamedTuple):

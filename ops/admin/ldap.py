@@ -1,16 +1,20 @@
 """The results of the admin API's LDAP routes, and the test of the directory's settings."""
 
 import asyncio
+from typing import Final
 
 import msgspec
 
 from gateway.domain.ldap.accounts import DirectoryUser
+from gateway.domain.ldap.names import is_dn
 from gateway.domain.ldap.settings import ServerAddress
 from gateway.ldap.administration import LdapAdministration
 from gateway.ldap.errors import DirectoryError
 from gateway.ldap.lookups import DirectoryLookups
-from gateway.metadata.identities.ldap_records import LdapAttachmentRecord
+from gateway.metadata.identities.ldap_records import LdapAttachmentRecord, LdapEntryKind
 from gateway.metadata.records import AccessKeyRecord
+
+_GLOBAL_CATALOG_PORTS: Final = (3268, 3269)
 
 
 class LdapSettingsView(msgspec.Struct, frozen=True):
@@ -89,6 +93,32 @@ async def describe_attachment(
     )
 
 
+async def verify_attachments(directory: LdapAdministration, dn: str) -> list[LdapAttachmentView]:
+    """Return the attachments of one DN, with a note on each that applies to nobody."""
+    found = [
+        await directory.records.read_attachment(kind, dn) for kind in LdapEntryKind if is_dn(dn)
+    ]
+    records = [each for each in found if each is not None]
+    views = []
+    for record, reason in zip(records, await directory.explain_unmatched(records), strict=True):
+        view = await describe_attachment(directory, record)
+        note = f"The policies of {record.dn} apply to nobody: {reason}." if reason else view.note
+        views.append(msgspec.structs.replace(view, note=note))
+    return views
+
+
+async def find_ineffective_attachments(directory: LdapAdministration) -> list[str]:
+    """Describe each Deny that is attached to a DN which the searches cannot find."""
+    if await directory.records.read_settings() is None:
+        return []
+    records = await directory.list_denying_attachments()
+    return [
+        f"the Deny attached to {record.kind} {record.dn} applies to nobody: {reason}"
+        for record, reason in zip(records, await directory.explain_unmatched(records), strict=True)
+        if reason
+    ]
+
+
 async def check_directory(directory: LdapAdministration, name_or_dn: str) -> LdapTestResult:
     """Test every server, and look up a user unless `name_or_dn` is empty. Nothing is stored."""
     settings = await directory.require_settings()
@@ -99,6 +129,8 @@ async def check_directory(directory: LdapAdministration, name_or_dn: str) -> Lda
             warnings = await directory.look_up(DirectoryLookups.check_settings, alone)
         except DirectoryError as error:
             return LdapServerView(str(address), str(error), [])
+        if address.port in _GLOBAL_CATALOG_PORTS:
+            warnings.append("a global catalog lacks accountExpires, so expired users keep access")
         return LdapServerView(str(address), "", warnings)
 
     servers = await asyncio.gather(*map(check_server, settings.servers))

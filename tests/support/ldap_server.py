@@ -25,11 +25,12 @@ PEOPLE, GROUPS = f"ou=people,{SUFFIX}", f"ou=groups,{SUFFIX}"
 LOOKUP_DN, LOOKUP_PASSWORD = f"cn=lookup,{SUFFIX}", "lookup pass=word"
 PASSWORD = "correct hörse & battery"
 """The password of every user."""
-_MANAGER = (f"cn=manager,{SUFFIX}", "manager-password")
+MANAGER = (f"cn=manager,{SUFFIX}", "manager-password")
 _CONFIG = """
 include /etc/ldap/schema/core.schema
 include /etc/ldap/schema/cosine.schema
 include /etc/ldap/schema/inetorgperson.schema
+include /etc/ldap/schema/nis.schema
 modulepath /usr/lib/ldap
 moduleload back_mdb
 moduleload ppolicy
@@ -43,8 +44,10 @@ suffix "{suffix}"
 rootdn "{manager[0]}"
 rootpw {manager[1]}
 overlay ppolicy
+ppolicy_default "cn=password-rules,{suffix}"
 limits dn.exact="cn=lookup,{suffix}" size=30
 access to attrs=userPassword by anonymous auth
+access to attrs=pwdFailureTime by group="cn=failures-readers,{suffix}" read
 access to attrs=entryUUID by group="cn=ids-readers,{suffix}" read
 access to dn.children="ou=people,{suffix}" by group="cn=people-readers,{suffix}" read
 access to dn.children="ou=groups,{suffix}" by group="cn=groups-readers,{suffix}" read
@@ -68,7 +71,7 @@ class LdapServer:
                 key=key,
                 directory=directory / "data",
                 suffix=SUFFIX,
-                manager=_MANAGER,
+                manager=MANAGER,
             )
         )
         self.process: subprocess.Popen[bytes] | None = None
@@ -100,7 +103,7 @@ class LdapServer:
     def manage(self, operation: str, *arguments: Any, **options: Any) -> None:
         """Run an operation of ldap3 as the directory's manager."""
         server = ldap3.Server(self.plain, get_info=ldap3.NONE)
-        connection = ldap3.Connection(server, *_MANAGER, auto_bind=True, check_names=False)
+        connection = ldap3.Connection(server, *MANAGER, auto_bind=True, check_names=False)
         try:
             assert getattr(connection, operation)(*arguments, **options), connection.result
         finally:
@@ -114,18 +117,18 @@ class LdapServer:
 
     def add_group(self, name: str, *members: str) -> str:
         dn = f"cn={name},{GROUPS}"
-        self.manage("add", dn, "groupOfNames", {"member": [_MANAGER[0], *members]})
+        self.manage("add", dn, "groupOfNames", {"member": [MANAGER[0], *members]})
         return dn
 
     def replace(self, dn: str, attribute: str, *values: str) -> None:
         self.manage("modify", dn, {attribute: [(ldap3.MODIFY_REPLACE, list(values))]})
 
     def set_members(self, group: str, *members: str) -> None:
-        self.replace(group, "member", _MANAGER[0], *members)
+        self.replace(group, "member", MANAGER[0], *members)
 
     @contextlib.contextmanager
     def hidden(self, unit: str) -> Iterator[None]:
-        """Take away the lookup account's right to read "people", "groups" or the entries' "ids"."""
+        """Take away the lookup account's right to read "people", "groups", "ids" or "failures"."""
         self.set_members(f"cn={unit}-readers,{SUFFIX}")
         try:
             yield
@@ -138,17 +141,20 @@ def is_listening(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
+def ldap_server(directory: Path) -> contextlib.AbstractContextManager[LdapServer]:
+    return running(LdapServer(directory))
+
+
 @contextlib.contextmanager
-def ldap_server(directory: Path) -> Iterator[LdapServer]:
+def running(server: LdapServer) -> Iterator[LdapServer]:
     """Run a directory that has a lookup account, and one user and one group that no test changes."""
-    server = LdapServer(directory)
     try:
         server.start()
         server.manage("add", SUFFIX, ["dcObject", "organization"], {"o": "Example"})
         server.manage("add", LOOKUP_DN, "person", {"sn": "-", "userPassword": LOOKUP_PASSWORD})
         for unit in ("people", "groups"):
             server.manage("add", f"ou={unit},{SUFFIX}", "organizationalUnit")
-        for unit in ("people", "groups", "ids"):
+        for unit in ("people", "groups", "ids", "failures"):
             server.manage(
                 "add", f"cn={unit}-readers,{SUFFIX}", "groupOfNames", {"member": LOOKUP_DN}
             )

@@ -15,7 +15,7 @@ CI_PACKAGES: tuple[str, ...] = (
     *COMPILER_PACKAGES,
     *("chromium", "chromium-driver", "postgresql", "haproxy", "nginx", "fish", "zsh"),
     *("curl", "e2fsprogs", "git", "iproute2", "nftables", "openssl", "procps"),
-    "slapd",
+    *("slapd", "389-ds-base"),
     "systemd",  # for systemd-analyze
 )
 SOAK_PACKAGES: tuple[str, ...] = (

@@ -15,12 +15,14 @@ _ID_ATTRIBUTES: Final = ("objectguid", "entryuuid", "nsuniqueid")
 ACCOUNT_ATTRIBUTES: Final = (
     *_ID_ATTRIBUTES,
     *("useraccountcontrol", "accountexpires", "nsaccountlock"),
-    *("pwdaccountlockedtime", "pwdfailuretime", "pwdendtime"),
+    *("pwdaccountlockedtime", "pwdfailuretime", "pwdstarttime", "pwdendtime"),
+    *("shadowexpire", "krbprincipalexpiration", "ak-active", "accountstatus"),
 )
 MASS_REMOVAL_USERS_MIN: Final = 5
 _ACCOUNT_DISABLED_FLAG: Final = 0x2
 _WINDOWS_EPOCH_MS: Final = -11_644_473_600_000
 _WINDOWS_TICKS_PER_MS: Final = 10_000
+_DAY_MS: Final = 86_400_000
 _PERMANENT_LOCK_DATE: Final = b"00000101"
 _GENERALIZED_TIME: Final = re.compile(
     rb"(\d{4})(\d\d)(\d\d)(\d\d)(\d\d)?(\d\d)?(?:[.,](\d+))?(?:Z|([+-])(\d\d)(\d\d)?)"
@@ -54,6 +56,7 @@ class DirectoryUser(NamedTuple):
 
     `entry_id` is the ID that the directory never reuses, or "" if it reveals none.
     `directory_id` is that of the settings with which the entry was last found.
+    `entry_ids` holds all readable IDs after a lookup, until `LdapRecords.identify` has chosen one.
     """
 
     name: str
@@ -62,6 +65,7 @@ class DirectoryUser(NamedTuple):
     state: AccountState
     groups: tuple[str, ...] = ()
     directory_id: str = ""
+    entry_ids: tuple[str, ...] = ()
 
     @property
     def user_id(self) -> str:
@@ -75,11 +79,20 @@ class DirectoryUser(NamedTuple):
             return self._replace(state=AccountState.UNCONFIRMED)
         return self
 
-    def may_be(self, dn: str, entry_id: str) -> bool:
-        """Return whether an entry may be this user's. Unless both have an ID, the DN decides."""
-        if self.entry_id and entry_id:
-            return self.entry_id == entry_id
-        if not self.state.has_entry and self.entry_id != entry_id:
+    def is_other_entry(self, entry_ids: Sequence[str]) -> bool:
+        """Return whether these IDs prove that an entry is not this user's.
+
+        Only a value of the same attribute proves it. Each ID attribute has a length of its own.
+        """
+        return self.entry_id not in entry_ids and len(self.entry_id) in map(len, entry_ids)
+
+    def may_be(self, dn: str, entry_ids: Sequence[str]) -> bool:
+        """Return whether an entry may be this user's. Without comparable IDs, the DN decides."""
+        if self.entry_id in entry_ids:
+            return True
+        if self.is_other_entry(entry_ids):
+            return False
+        if not self.state.has_entry and (self.entry_id or entry_ids):
             return False
         return comparable_dn(self.dn) == comparable_dn(dn)
 
@@ -88,8 +101,8 @@ def is_ldap_user_id(user_id: str) -> bool:
     return user_id.startswith(USER_ID_PREFIX)
 
 
-def find_entry_id(attributes: Attributes) -> str:
-    return next((attributes[name][0].hex() for name in _ID_ATTRIBUTES if attributes.get(name)), "")
+def find_entry_ids(attributes: Attributes) -> tuple[str, ...]:
+    return tuple(attributes[name][0].hex() for name in _ID_ATTRIBUTES if attributes.get(name))
 
 
 def is_account_disabled(attributes: Attributes, now_ms: int) -> bool:
@@ -101,18 +114,35 @@ def is_account_disabled(attributes: Attributes, now_ms: int) -> bool:
     def first(name: str) -> bytes:
         return next(iter(attributes.get(name, ())), b"")
 
-    expiry_ticks, lock = int(first("accountexpires") or 0), first("pwdaccountlockedtime")
-    end = first("pwdendtime")
+    def times_ms(*names: str) -> list[float]:
+        values = (each for name in names for each in attributes.get(name, ()) if each)
+        return [_parse_generalized_time(each) * 1000 for each in values]
+
+    ends_ms = times_ms("pwdendtime", "krbprincipalexpiration")
+    if (ticks := int(first("accountexpires") or 0)) > 0:
+        ends_ms.append(_WINDOWS_EPOCH_MS + ticks // _WINDOWS_TICKS_PER_MS)
+    if (days := int(first("shadowexpire") or 0)) > 0:
+        ends_ms.append(days * _DAY_MS)
     return (
         bool(int(first("useraccountcontrol") or 0) & _ACCOUNT_DISABLED_FLAG)
-        or (
-            expiry_ticks > 0 and _WINDOWS_EPOCH_MS + expiry_ticks // _WINDOWS_TICKS_PER_MS <= now_ms
-        )
-        or lock.startswith(_PERMANENT_LOCK_DATE)
-        or (bool(lock) and not first("pwdfailuretime"))
-        or (bool(end) and _parse_generalized_time(end) * 1000 <= now_ms)
         or first("nsaccountlock").lower() == b"true"
+        or first("ak-active").lower() == b"false"
+        or first("accountstatus").lower() == b"inactive"
+        or any(end <= now_ms for end in ends_ms)
+        or any(start > now_ms for start in times_ms("pwdstarttime"))
+        or first("pwdaccountlockedtime").startswith(_PERMANENT_LOCK_DATE)
+        # A lockout has the time of the failure that caused it, in whole seconds.
+        or any(
+            all(abs(failure - lock) >= 1000 for failure in times_ms("pwdfailuretime"))
+            for lock in times_ms("pwdaccountlockedtime")
+        )
     )
+
+
+def may_be_lockout(attributes: Attributes, now_ms: int) -> bool:
+    """Return whether a disabled account would count as locked out if it had hidden failures."""
+    with_failure = {**attributes, "pwdfailuretime": attributes.get("pwdaccountlockedtime", ())}
+    return not attributes.get("pwdfailuretime") and not is_account_disabled(with_failure, now_ms)
 
 
 def _parse_generalized_time(value: bytes) -> float:

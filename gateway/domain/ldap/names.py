@@ -99,3 +99,8 @@ def find_name_attribute(user_filter: str) -> str:
     """Return the first attribute that a filter compares with the whole user name, or ""."""
     found = _NAME_ASSERTION.search(user_filter)
     return "" if found is None else found[1].lower()
+
+
+def compares_with_name(template: str, attribute: str) -> bool:
+    """Return whether a filter compares a lower-case attribute with the whole user name."""
+    return attribute in _NAME_ASSERTION.findall(template.lower())

@@ -57,6 +57,7 @@ S3_KEYS: Final = frozenset(
     }
 )
 """The condition keys that S3 documents, without "s3:", in lower case."""
+LDAP_KEYS: Final = frozenset({"ldap:user", "ldap:username", "ldap:groups"})
 
 
 class Condition(msgspec.Struct, frozen=True):
@@ -224,6 +225,6 @@ def _validate_known_key(key: str) -> str:
         raise _invalid_key_error(key)
     if service == "s3" and plain not in S3_KEYS:
         raise _invalid_key_error(key, _INVALID_KEY_MESSAGE)
-    if service not in ("s3", "aws", "sts", "iam", "kms"):
+    if service not in ("s3", "aws", "sts", "iam", "kms") and name not in LDAP_KEYS:
         raise _invalid_key_error(key)
     return f"{name}{slash}{rest}"

@@ -6,7 +6,7 @@ Source: S3 User Guide, "Blocking public access", "The meaning of public".
 import ipaddress
 from typing import Final
 
-from gateway.domain.policy.conditions import Condition
+from gateway.domain.policy.conditions import LDAP_KEYS, Condition
 from gateway.domain.policy.document import Policy, Statement
 from gateway.domain.policy.operators import parse_network
 from gateway.domain.policy.wildcards import Pattern
@@ -17,7 +17,7 @@ _RESTRICTING_KEYS: Final = frozenset(
         *("aws:principalarn", "aws:sourcearn", "aws:sourcevpc", "aws:sourcevpce"),
         *("aws:sourceowner", "aws:sourceaccount", "aws:userid", "aws:username"),
         *("s3:x-amz-server-side-encryption-aws-kms-key-id", "s3:dataaccesspointarn"),
-        *("s3:dataaccesspointaccount",),
+        *("s3:dataaccesspointaccount", *LDAP_KEYS),
     }
 )
 _RESTRICTING_OPERATORS: Final = frozenset(

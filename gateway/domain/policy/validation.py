@@ -18,6 +18,7 @@ from gateway.domain.policy.errors import (
     attribute_errors_to_statement,
 )
 from gateway.domain.policy.principals import reject_malformed_principals
+from placement.cluster_map import NEWEST_FORMAT
 
 _SID: Final = re.compile(r"[0-9A-Za-z]*")
 _INVALID_SID_MESSAGE: Final = (
@@ -60,9 +61,15 @@ def validate_trust_policy(text: bytes) -> Policy:
     return policy
 
 
-def validate_bucket_policy(text: bytes, bucket: str) -> Policy:
+def validate_bucket_policy(text: bytes, bucket: str, stored_format: int = NEWEST_FORMAT) -> Policy:
     """Parse a new policy for a bucket, rejecting statements that could never apply."""
     policy = read_bucket_policy(text, bucket)
     reject_unknown_actions(policy)
     reject_inapplicable_statements(policy)
+    keys = (each.key for statement in policy.statements for each in statement.conditions)
+    # Release 0.3.0 cannot parse these keys, and would deny all access to the bucket.
+    if stored_format < NEWEST_FORMAT and any(key.startswith("ldap:") for key in keys):
+        raise MalformedPolicy(
+            "A bucket policy can use ldap: keys only after `ostraka admin upgrade finish`."
+        )
     return policy

@@ -127,6 +127,16 @@ class LdapRecords:
         (record,) = await read_records(self._metastore, LdapUserRecord, [keys.ldap_user(user_id)])
         return record
 
+    async def identify(self, user: DirectoryUser) -> DirectoryUser:
+        """Return a looked-up user under that ID of its entry which the store already knows."""
+        choices = [user._replace(entry_id=each, entry_ids=()) for each in user.entry_ids] or [user]
+        if len(choices) == 1:
+            return choices[0]
+        stored = [each for each in choices if await self.read_user(each.user_id) is not None]
+        attachment = await self.read_attachment(LdapEntryKind.USER, user.dn)
+        attached_id = "" if attachment is None else attachment.entry_id
+        return max(stored or choices, key=lambda each: each.entry_id == attached_id)
+
     async def iter_users(self) -> AsyncIterator[StoredLdapUser]:
         async for kv in iter_keys_with_prefix(
             self._metastore, keys.LDAP_USERS, page_keys=_PAGE_SIZE
@@ -222,7 +232,8 @@ class LdapRecords:
 
 
 def _user_record(user: DirectoryUser, sessions_end_ms: int) -> LdapUserRecord:
-    return LdapUserRecord(**user._asdict(), sessions_end_ms=sessions_end_ms)
+    fields = {name: value for name, value in user._asdict().items() if name != "entry_ids"}
+    return LdapUserRecord(**fields, sessions_end_ms=sessions_end_ms)
 
 
 def _own_policies(record: LdapAttachmentRecord) -> set[str]:

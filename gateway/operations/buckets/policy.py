@@ -36,7 +36,8 @@ def _require_owner_account(record: BucketRecord, request: S3Request) -> None:
 
 
 async def _put_policy(context: Context, request: S3Request) -> None:
-    policy = validate_bucket_policy(request.document, get_bucket_name(request))
+    stored_format = context.objects.topology.map.stored_format
+    policy = validate_bucket_policy(request.document, get_bucket_name(request), stored_format)
     public = is_public(policy)
     packed = pack_policy(request.document)
     metadata = context.metadata

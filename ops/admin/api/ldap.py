@@ -31,6 +31,7 @@ from ops.admin.ldap import (
     describe_attachment,
     key_view,
     user_view,
+    verify_attachments,
 )
 from ops.build import Feature
 
@@ -128,9 +129,11 @@ async def list_ldap_users(backend: Backend) -> list[LdapUserView]:
 
 
 @router.get("/ldap/attachments")
-async def list_ldap_attachments(backend: Backend) -> list[LdapAttachmentView]:
-    """List the policies that are attached to DNs."""
+async def list_ldap_attachments(backend: Backend, verify: str = "") -> list[LdapAttachmentView]:
+    """List the policies that are attached to DNs, or check one DN's against the directory."""
     with _administer(backend) as directory:
+        if verify:
+            return await verify_attachments(directory, verify)
         records = await directory.records.list_attachments()
         return [await describe_attachment(directory, each) for each in records]
 

@@ -1,5 +1,6 @@
 """No access results from an incomplete answer, an unusable entry or an earlier directory."""
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ from tests.support.ldap_server import (
     try_sign_in,
 )
 from tests.support.ldap_store import client_for, create_key, outcome_of, set_arguments
+from tests.support.minio_admin import deny, policy
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
@@ -181,3 +183,73 @@ def test_servers_are_used_in_order_unless_one_fails(
     assert try_sign_in(store.endpoint, "recent").status_code == 200
     first.replace(f"uid=recent,{PEOPLE}", "pwdAccountLockedTime", "000001010000Z")
     assert sync(store)["recent"]["state"] == "disabled"
+
+
+def test_a_lockout_is_told_from_an_administrators_lock(
+    store: StoreProcess, first: LdapServer
+) -> None:
+    rules = {"pwdAttribute": "userPassword", "pwdLockout": "TRUE", "pwdMaxFailure": "2"}
+    first.manage("add", f"cn=password-rules,{SUFFIX}", ["device", "pwdPolicy"], rules)
+    failures = {"guessed": 2, "mistyped": 1, "barred": 0}
+    for name, count in failures.items():
+        enroll(store, first, name)
+        for _ in range(count):
+            try_sign_in(store.endpoint, name, "wrong")
+    for name in ("mistyped", "barred"):
+        first.replace(f"uid={name},{PEOPLE}", "pwdAccountLockedTime", "20250101000000Z")
+    users = sync(store)
+    assert [users[name]["state"] for name in failures] == ["active", "disabled", "disabled"]
+    with first.hidden("failures"):
+        assert "pwdFailureTime" in store.refused("ldap", "sync")
+        assert sync(store) == users
+        first.add_group("restricted", f"uid=guessed,{PEOPLE}")
+        assert sync(store)["guessed"]["state"] == "disabled"
+
+
+def test_posix_groups_are_found_for_users_named_by_mail(
+    store: StoreProcess, first: LdapServer
+) -> None:
+    first.replace(first.add_user("pat"), "mail", "pat@example.com")
+    first.manage("add", f"cn=posix,{GROUPS}", "posixGroup", {"gidNumber": "1", "memberUid": "pat"})
+    configure(
+        store,
+        first,
+        user_dn_search_filter="(|(mail=%s)(uid=%s))",
+        group_search_filter="(memberUid=%s)",
+    )
+    assert store.admin("ldap", "test", "pat")["user"]["groups"] == [f"cn=posix,{GROUPS}"]
+
+
+def test_a_deny_that_is_attached_to_nobody_is_reported(
+    store: StoreProcess, first: LdapServer, tmp_path: Path
+) -> None:
+    (tmp_path / "deny").write_text(json.dumps(policy(deny("PutObject", "*"))))
+    store.admin("policy", "create", "no-writes", str(tmp_path / "deny"))
+    group, posix = first.add_group("temps"), f"cn=posix,{GROUPS}"
+    first.manage("add", posix, "posixGroup", {"gidNumber": "1", "memberUid": "bystander"})
+    for kind, dn in (("--group", group), ("--group", posix), ("--user", PEOPLE)):
+        result = store.run_admin("ldap", "attach", "no-writes", kind, dn)
+        assert (result.exit_code, "nobody" in result.stderr) == (0, dn != group)
+
+    def reported() -> set[str]:
+        findings = json.loads(store.run_admin("doctor", "--json").stdout)
+        return {each["sentence"].split()[5] for each in findings if each["runbook"] == "ldap.md"}
+
+    store.admin("ldap", "attach", "readonly", "--group", GROUPS)
+    assert reported() == {posix, PEOPLE}
+    first.manage("modify_dn", group, "cn=contractors")
+    assert reported() == {posix, PEOPLE, group}
+    first.stop()
+    assert "attachments cannot be checked" in store.run_admin("doctor", "--json").stdout
+
+
+def test_a_bucket_policy_can_test_ldap_keys(store: StoreProcess, first: LdapServer) -> None:
+    key, s3 = enroll(store, first, "outsider"), store.client()
+    condition = {"Principal": "*", "Condition": {"Null": {"ldap:user": "false"}}}
+    document = policy(deny("ListBucket", "shared") | condition)
+    s3.put_bucket_policy(Bucket="shared", Policy=json.dumps(document))
+    try:
+        expect(store, "AccessDenied", key)
+        assert outcome_of(s3.list_objects_v2, Bucket="shared") == "ok"
+    finally:
+        s3.delete_bucket_policy(Bucket="shared")

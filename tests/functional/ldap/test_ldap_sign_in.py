@@ -165,7 +165,7 @@ def test_certificates_are_verified_and_bad_settings_are_not_saved(
 ) -> None:
     saved = store.admin("ldap", "show")
     for changes, reason in (
-        (["tls_ca="], "certificate verify failed"),
+        (["tls_ca="], "was rejected: self"),
         (["tls_ca=", f"server_addr={directory.plain}", "server_starttls=on"], "certificate verify"),
         (["tls_ca=nonsense"], "PEM"),
         ([f"server_addr={directory.plain}"], "cannot be reached"),

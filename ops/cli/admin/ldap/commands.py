@@ -10,8 +10,10 @@ from gateway.ldap.recheck import RecheckResult
 from ops.admin.ldap import LdapAttachmentView, LdapSettingsView, LdapTestResult, LdapUserView
 from ops.cli.admin.options import AdminOptions, command, path_with_query
 from ops.cli.admin.output import (
+    escape_unprintable,
     print_fields,
     print_json,
+    print_message,
     print_outcome,
     print_table,
 )
@@ -173,6 +175,10 @@ def attach_policies(
     options.send("POST", f"{LDAP_PATH}/attachments", document, DIRECTORY_TIMEOUT_SECONDS)
     message = f"attached {', '.join(policies)} to {user or group}"
     print_outcome(document, message, as_json=options.as_json)
+    path = path_with_query(f"{LDAP_PATH}/attachments", {"verify": user or group})
+    for each in options.get(list[LdapAttachmentView], path):
+        if each.note:
+            print_message(f"warning: {escape_unprintable(each.note)}", err=True)
 
 
 @command(app, "detach")

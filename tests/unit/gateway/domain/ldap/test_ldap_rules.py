@@ -94,6 +94,16 @@ def test_disabled_and_expired_accounts_are_recognized() -> None:
         ({"pwdendtime": "20260101000000Z"}, True),
         ({"pwdendtime": "20280101000000Z"}, False),
         ({"nsaccountlock": "TRUE"}, True),
+        ({"pwdaccountlockedtime": "20270101000002Z", "pwdfailuretime": "20270101000000.9Z"}, True),
+        ({"pwdaccountlockedtime": "20270101000000Z", "pwdfailuretime": "20270101000000.9Z"}, False),
+        ({"pwdstarttime": "20280101000000Z"}, True),
+        ({"pwdstarttime": "20260101000000Z", "krbprincipalexpiration": "20280101000000Z"}, False),
+        ({"krbprincipalexpiration": "20260101000000Z"}, True),
+        ({"shadowexpire": "20833"}, True),
+        ({"shadowexpire": "20834"}, False),
+        ({"shadowexpire": "-1", "ak-active": "TRUE", "accountstatus": "active"}, False),
+        ({"ak-active": "FALSE"}, True),
+        ({"accountstatus": "inactive"}, True),
     ):
         values = {name: [value.encode()] for name, value in attributes.items()}
         assert is_account_disabled(values, NOW_MS) is is_disabled, attributes
