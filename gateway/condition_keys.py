@@ -15,6 +15,7 @@ import msgspec
 from gateway.domain.bucket_inventory import OPTIONAL_FIELDS
 from gateway.domain.encryption import ENCRYPTION_HEADER, KEY_ID_HEADER, KMS
 from gateway.domain.identity.iam_tags import tag_values
+from gateway.domain.policy.conditions import ANY_CASE_PREFIX
 from gateway.domain.policy.operation_inputs import (
     HEADERS_WITH_CONDITION_KEYS,
     NEW_OBJECT_HEADERS,
@@ -114,7 +115,14 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
                 self.request.headers.get(_CLIENT_HEADER_BY_CONDITION_KEY[key], "")
             )
         rule = _COMPUTED_KEYS.get(key)
-        return None if rule is None else rule(self)
+        return self._object_tag_in_any_case(key) if rule is None else rule(self)
+
+    def _object_tag_in_any_case(self, key: str) -> Sequence[str] | None:
+        if not key.startswith(ANY_CASE_PREFIX):
+            return None
+        is_existing = key.startswith(ANY_CASE_PREFIX + _EXISTING_TAG_PREFIX)
+        tags = self.existing_tags if is_existing else self._request_tags()
+        return tag_values(tags, key.partition("/")[2])
 
     def _header(self, name: str) -> str | None:
         if self.implied_headers and name in self.implied_headers:

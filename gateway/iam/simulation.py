@@ -17,6 +17,7 @@ from gateway.domain.identity import iam
 from gateway.domain.identity.iam import GROUP, ROLE, USER, IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import managed_policy
 from gateway.domain.policy.access_request import AccessRequest, ConditionKeySource, PolicyCaller
+from gateway.domain.policy.conditions import ANY_CASE_PREFIX
 from gateway.domain.policy.document import Policy, read_policy
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.policy.evaluation import evaluate
@@ -54,7 +55,7 @@ class _MissingConditionKeyTracker:
 
     def values(self, key: str) -> Sequence[str] | None:
         values = self._source.values(key)
-        if not values:
+        if not values and not key.startswith(ANY_CASE_PREFIX):
             self.missing.add(key)
         return values
 

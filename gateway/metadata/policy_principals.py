@@ -33,14 +33,26 @@ async def bind_principals(
     """Return the unique ids of the users and roles that a policy names.
 
     Raises MalformedPolicy if one does not exist, because the policy would apply to whoever takes
-    the name later.
+    the name later. As at AWS, it also raises that for a Deny of an account that does not exist.
     """
+    known: set[str] = set()
+    for statement in policy.statements:
+        denied = None if statement.allows else statement.principals
+        if denied is not None and not denied.negated and (denied.arns or denied.canonical_ids):
+            known = known or await list_account_ids(accounts)
+            if denied.outside_accounts(known):
+                raise MalformedPolicy(INVALID_PRINCIPAL_MESSAGE)
     named = [each.principals for each in policy.statements if each.principals is not None]
     arns = sorted({arn for each in named for arn in each.arns})
     ids = sorted({unique_id for each in named for unique_id in each.ids})
     by_arn = [await _resolve_arn(identities, arn) for arn in arns]
     by_id = [await _resolve_id(identities, accounts, unique_id) for unique_id in ids]
     return (*(each for each in by_arn if each is not None), *by_id)
+
+
+async def list_account_ids(accounts: Accounts) -> set[str]:
+    """Return the ID and the canonical ID of every account."""
+    return {name for each in await accounts.list() for name in (each.account_id, each.canonical_id)}
 
 
 async def _resolve_arn(identities: Identities, arn: str) -> PolicyPrincipal | None:

@@ -93,8 +93,10 @@ class DoctorInputs(msgspec.Struct, frozen=True, kw_only=True):
     disks: tuple[FilesystemInfo, ...] = ()
     descriptors_max: int = 1 << 20
     is_open_without_tls: bool = False
-    misspelled_policies: tuple[str, ...] = ()
-    """A description of each stored policy that restricts an action which does not exist."""
+    ineffective_policies: tuple[str, ...] = ()
+    """A description of each restriction in a stored policy that has no effect."""
+    doubtful_policies: tuple[str, ...] = ()
+    """A description of each restriction whose effect depends on how clients connect."""
     ineffective_attachments: tuple[str, ...] = ()
     """A description of each Deny that is attached to a DN which no LDAP search finds."""
     is_default_keep_undecided: bool = False
@@ -135,8 +137,9 @@ def run_checks(inputs: DoctorInputs) -> list[Finding]:
 
 def list_suggestions(inputs: DoctorInputs) -> tuple[Finding, ...]:
     offer = Finding("settings", DEFAULT_HISTORY_SUGGESTION, "default-history.md")
-    formats = tuple(map(_suggest_event_format, inputs.uncertain_rules))
-    return (offer, *formats) if inputs.is_default_keep_undecided else formats
+    advice = tuple(map(_suggest_event_format, inputs.uncertain_rules))
+    advice += tuple(Finding("settings", each, "users.md") for each in inputs.doubtful_policies)
+    return (offer, *advice) if inputs.is_default_keep_undecided else advice
 
 
 def _suggest_event_format(found: RuleFormat) -> Finding:
@@ -294,7 +297,7 @@ def _check_settings(inputs: DoctorInputs) -> _Findings:
             f"the machines serve different regions; give all of them the same --region: {regions}",
             "health.md",
         )
-    for description in inputs.misspelled_policies:
+    for description in inputs.ineffective_policies:
         yield description, "users.md"
     for description in inputs.ineffective_attachments:
         yield description, "ldap.md"

@@ -12,12 +12,12 @@ from cryptography import x509
 from gateway.ldap.administration import LdapAdministration
 from gateway.ldap.directory import Directory
 from gateway.ldap.errors import DirectoryError
-from gateway.metadata.identities.misspelled_policies import find_misspelled_policies
 from gateway.metadata.records import RecordError
 from gateway.metadata.store import Metadata
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.doctor import DoctorInputs, FilesystemInfo
 from ops.admin.ldap import find_ineffective_attachments
+from ops.admin.policy_checks import PolicyFindings, check_stored_policies
 from ops.admin.status import status_response
 from ops.admin.targets import find_uncertain_rules
 from ops.config.process_settings import ProcessSettings
@@ -47,6 +47,10 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
         for name, one in timings.items()
         if one and one.clock_offset is not None
     }
+    policies = PolicyFindings([], [])
+    if responds:
+        ends_all_tls = settings.tls_cert and not settings.trusted_proxies
+        policies = await check_stored_policies(metadata, may_lack_tls_version=not ends_all_tls)
     return DoctorInputs(
         status=status_response(status),
         database=status.inputs.database,
@@ -63,7 +67,8 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
         certificates=days_until_certificates_expire(settings, _now_seconds()),
         regions=await backend.deployment.regions() if responds else {},
         is_default_keep_undecided=metadata.quotas.settings.default_keep_seconds is None,
-        misspelled_policies=tuple(await _find_misspelled_policies(metadata)) if responds else (),
+        ineffective_policies=tuple(policies.certain),
+        doubtful_policies=tuple(policies.possible),
         ineffective_attachments=tuple(await _check_attachments(metadata)) if responds else (),
         uncertain_rules=tuple(await find_uncertain_rules(metadata)) if responds else (),
         disks=tuple(_measure_filesystems(settings)),
@@ -75,17 +80,6 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
             and not settings.trusted_proxies
         ),
     )
-
-
-async def _find_misspelled_policies(metadata: Metadata) -> list[str]:
-    """Describe the policies of all accounts that restrict an action which does not exist."""
-    found = []
-    try:
-        for account in await metadata.accounts.list():
-            found += await find_misspelled_policies(metadata.identities, account.account_id)
-    except (MetastoreUnavailable, RecordError, ValueError) as error:
-        found.append(f"the policies cannot be checked: {error}")
-    return found
 
 
 async def _check_attachments(metadata: Metadata) -> list[str]:

@@ -60,6 +60,7 @@ from ops.text.language import (
     texts_for_scripts,
     translate,
 )
+from ops.text.policies import list_policy_warnings
 from ops.text.units import size_text
 from placement.runtime.clock import Clock
 
@@ -121,6 +122,7 @@ class Console:
             "static": self._files.address,
             "today": lambda: date_in_days(clock),
             "file_type": file_type,
+            "list_policy_warnings": list_policy_warnings,
             "connection_snippets": connection_snippets,
         }
         self._templates.tests["error"] = lambda part: isinstance(part, ConsoleError)

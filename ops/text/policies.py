@@ -7,11 +7,12 @@ import difflib
 import json
 import re
 from collections.abc import Callable, Collection
-from typing import Final
+from itertools import islice
+from typing import Final, Literal
 
 from gateway.domain.policy.document import Policy, read_policy
 from gateway.domain.policy.errors import Fault, MalformedPolicy, Problem
-from gateway.domain.policy.spelling import reject_misspelled_actions
+from gateway.domain.policy.spelling import find_ineffective_restrictions, reject_misspelled_actions
 from gateway.iam.request_form import DOCUMENT_LENGTH_MAX
 from ops.text.language import translate
 from ops.text.text_errors import describe_text_error
@@ -22,6 +23,7 @@ PolicyValidator = Callable[[bytes], Policy]
 """One of the functions in `gateway.domain.policy.validation`."""
 _QUOTED_LENGTH_MAX: Final = 80
 _LISTED_PRINCIPALS_MAX: Final = 9
+_WARNINGS_MAX: Final = 10
 _BEYOND_LATIN_1: Final = re.compile(r"[^\x00-\xff]+")
 
 
@@ -43,8 +45,23 @@ def check_policy(text: str, validate: PolicyValidator) -> str:
     except TextError as error:
         raise PolicyRejected(describe_text_error(error)) from None
     except MalformedPolicy as error:
-        raise PolicyRejected(_describe_error(error)) from None
+        raise PolicyRejected(describe_policy_error(error)) from None
     return text
+
+
+def list_policy_warnings(text: str, kind: Literal["identity", "trust", "bucket"]) -> list[str]:
+    """Describe the restrictions without effect. `check_policy` explains an invalid policy instead."""
+    try:
+        policy = read_policy(
+            text.encode(errors="replace"),
+            with_principals=kind != "identity",
+            with_resources=kind != "trust",
+        )
+    except MalformedPolicy:
+        return []
+    return list(
+        map(describe_policy_error, islice(find_ineffective_restrictions(policy), _WARNINGS_MAX))
+    )
 
 
 def describe_missing_principal(text: str, *, is_trust_policy: bool) -> str:
@@ -57,8 +74,12 @@ def describe_missing_principal(text: str, *, is_trust_policy: bool) -> str:
         f"{_describe_location(number, statement.sid, 'Principal')}: {quote_value(name)}"
         for number, statement in enumerate(policy.statements, 1)
         if statement.principals is not None
-        for name in sorted(statement.principals.arns | statement.principals.ids)
-        if not name.endswith(":root")
+        for name in sorted(
+            statement.principals.arns
+            | statement.principals.ids
+            | (frozenset() if statement.allows else statement.principals.canonical_ids)
+        )
+        if not (statement.allows and name.endswith(":root"))
     ]
     names = "; ".join(named[:_LISTED_PRINCIPALS_MAX]) + (
         "; …" if len(named) > _LISTED_PRINCIPALS_MAX else ""
@@ -90,7 +111,7 @@ def _reject_oversized(text: str) -> None:
         raise MalformedPolicy("", fault=Fault(Problem.TOO_LARGE, value=DOCUMENT_LENGTH_MAX))
 
 
-def _describe_error(error: MalformedPolicy) -> str:
+def describe_policy_error(error: MalformedPolicy) -> str:
     if (fault := error.fault) is None:
         return str(error)
     value = fault.value

@@ -57,6 +57,8 @@ S3_KEYS: Final = frozenset(
     }
 )
 """The condition keys that S3 documents, without "s3:", in lower case."""
+ANY_CASE_PREFIX: Final = "ANY-CASE "
+"""Precedes an object tag's key to ask for all spellings of its name. No normalized key starts so."""
 LDAP_KEYS: Final = frozenset({"ldap:user", "ldap:username", "ldap:groups"})
 
 
@@ -76,15 +78,28 @@ class Condition(msgspec.Struct, frozen=True):
     for_any_value: bool = False
     null_operand: bool | None = None
 
+    @property
+    def holds_without_value(self) -> bool:
+        """Whether a request that lacks the key satisfies this condition."""
+        if self.null_operand is not None:
+            return self.null_operand
+        return self.if_exists or self.for_all_values or (self.negated and not self.for_any_value)
+
     def holds(self, request: AccessRequest) -> bool:
         """Return whether the request satisfies this condition."""
         found = request.condition_keys.values(self.key)
+        return self._holds_for(found, request) if found else self.holds_without_value
+
+    def holds_ignoring_tag_case(self, request: AccessRequest) -> bool:
+        """Return whether object tags satisfy this condition if the case of their names is ignored."""
+        if not self.key.startswith(("s3:existingobjecttag/", "s3:requestobjecttag/")):
+            return False
+        found = request.condition_keys.values(ANY_CASE_PREFIX + self.key)
+        return self._holds_for(found, request) if found else False
+
+    def _holds_for(self, found: Sequence[str], request: AccessRequest) -> bool:
         if self.null_operand is not None:
-            return (not found) is self.null_operand
-        if not found:
-            if self.if_exists or self.for_all_values:
-                return True
-            return self.negated and not self.for_any_value
+            return not self.null_operand
         lookup = request.variable
         agree = (any(each.matches(value, lookup) for each in self.matchers) for value in found)
         if self.for_all_values:

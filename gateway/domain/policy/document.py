@@ -85,6 +85,8 @@ class Policy:
     statements: tuple[Statement, ...]
     is_from_minio: bool = False
     """Whether the policy was translated from MinIO, so MinIO's implicit permissions apply too."""
+    has_variables: bool = True
+    """Whether the policy's Version lets `${name}` stand for a value."""
 
 
 def read_bucket_policy(text: bytes, bucket: str) -> Policy:
@@ -158,7 +160,7 @@ def read_policy(text: bytes, *, with_principals: bool, with_resources: bool = Tr
                 )
             )
     _reject_duplicate_sids(statements)
-    return Policy(tuple(statements), document.get("Id") == MINIO_RULES_ID)
+    return Policy(tuple(statements), document.get("Id") == MINIO_RULES_ID, version == VERSIONS[0])
 
 
 def _reject_unknown_fields(given: dict[str, object], known: tuple[str, ...]) -> None:

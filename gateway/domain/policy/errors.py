@@ -43,6 +43,12 @@ class Problem(StrEnum):
     TOO_MANY_VALUES = auto()
     NOT_A_SCALAR = auto()
     INVALID_CONDITION_VALUE = auto()
+    UNMATCHABLE_PRINCIPAL = auto()
+    UNMATCHABLE_RESOURCE = auto()
+    KEY_WITHOUT_VALUE = auto()
+    VARIABLE_WITHOUT_VERSION = auto()
+    UNMATCHABLE_DN = auto()
+    TLS_VERSION_UNKNOWN = auto()
 
 
 class Fault(NamedTuple):

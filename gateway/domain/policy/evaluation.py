@@ -63,7 +63,10 @@ def _match_statement(statement: Statement, request: AccessRequest) -> PrincipalM
     if _matches_any(statement.resources, request.resource, lookup) is statement.negates_resources:
         return PrincipalMatch.NONE
     for condition in statement.conditions:
-        if not condition.holds(request):
+        # An Allow needs a tag's exact name, so that stored policies grant no more than they did.
+        if not condition.holds(request) and (
+            statement.allows or not condition.holds_ignoring_tag_case(request)
+        ):
             return PrincipalMatch.NONE
     return match
 

@@ -4,7 +4,7 @@ Source: IAM User Guide, "AWS JSON policy elements: Principal".
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Final
@@ -78,6 +78,11 @@ class Principals:
             arns=self.arns - ids.keys(),
             ids=self.ids | {ids[arn] for arn in self.arns if arn in ids},
         )
+
+    def outside_accounts(self, accounts: Collection[str]) -> set[str]:
+        """Return the names that belong to none of these account IDs and canonical IDs."""
+        arns = {arn for arn in self.arns if arn.split(":")[4] not in accounts}
+        return arns | self.canonical_ids.difference(accounts)
 
     def match(self, caller: PolicyCaller) -> PrincipalMatch:
         """Return how these principals match the caller.

@@ -1,9 +1,10 @@
-"""Finds misspelled actions in Deny statements and in the NotAction of Allow statements.
+"""Finds restrictions without effect: in a Deny, and in the NotAction or NotResource of an Allow.
 
-AWS accepts such a policy, and the misspelled action then restricts nothing.
+AWS accepts such policies. The CLI and the console reject misspelled actions, and warn of the rest.
 """
 
 import difflib
+from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
 
@@ -14,13 +15,14 @@ from gateway.domain.policy.actions import (
     S3_ACTIONS,
     STS_ACTIONS,
 )
-from gateway.domain.policy.document import parse_document
+from gateway.domain.policy.document import Policy, parse_document
 from gateway.domain.policy.errors import (
     Fault,
     MalformedPolicy,
     Problem,
     attribute_errors_to_statement,
 )
+from gateway.domain.policy.unmatchable import StoreFacts, find_unmatchable_parts
 from gateway.domain.policy.wildcards import Pattern, resolve_no_variables
 
 _ACTIONS: Final = {
@@ -32,6 +34,21 @@ _ACTIONS: Final = {
 _SERVICES: Final = ("s3", "admin", "iam", "sts")
 _RESTRICTING_ELEMENTS: Final = {"Deny": "Action", "Allow": "NotAction"}
 _ACTION_LENGTH_MAX: Final = 128
+
+
+def find_ineffective_restrictions(
+    policy: Policy, facts: StoreFacts | None = None
+) -> Iterator[MalformedPolicy]:
+    """Yield an error for each principal, resource and condition that is meant to restrict, and cannot."""
+    for number, statement in enumerate(policy.statements, 1):
+        if statement.allows and not statement.negates_resources:
+            continue
+        matches, negates = statement.actions.matches, statement.negates_actions
+        if actions := [each for each in _ACTIONS.values() if matches(each) is not negates]:
+            for fault in find_unmatchable_parts(policy, statement, actions, facts):
+                error = MalformedPolicy(fault.problem, fault=fault)
+                error.statement, error.sid = number, statement.sid
+                yield error
 
 
 def describe_misspelled_action(document: str) -> str | None:

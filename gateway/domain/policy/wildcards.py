@@ -140,6 +140,15 @@ class Pattern:
         return text, False
 
     @property
+    def required_variables(self) -> list[str]:
+        """The names of the variables that have no default."""
+        return [
+            each.name
+            for each in self._tokens
+            if isinstance(each, Variable) and each.default is None
+        ]
+
+    @property
     def is_literal(self) -> bool:
         """Whether the pattern has no wildcards and no variables."""
         return all(isinstance(token, str) for token in self._tokens)

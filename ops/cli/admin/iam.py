@@ -22,6 +22,7 @@ from ops.cli.admin.output import (
     print_fields,
     print_items,
     print_json,
+    print_message,
     print_outcome,
 )
 from ops.config.errors import ConfigError
@@ -32,6 +33,7 @@ from ops.text.policies import (
     PolicyValidator,
     check_policy,
     describe_missing_principal,
+    list_policy_warnings,
 )
 from placement.runtime.clock import SystemClock
 from placement.runtime.user_files import read_secret_file, read_text_file
@@ -163,9 +165,14 @@ def _value_text(value: object) -> str:
 def _read_policy(file: Path, validate: PolicyValidator = validate_identity_policy) -> str:
     """Read a policy file, or raise an error that says where it is wrong."""
     try:
-        return check_policy(read_text_file(file), validate)
+        text = check_policy(read_text_file(file), validate)
     except PolicyRejected as error:
         raise OperationFailed(f"{file}: {escape_unprintable(str(error))}") from None
+    for warning in list_policy_warnings(
+        text, "trust" if validate is validate_trust_policy else "identity"
+    ):
+        print_message(f"warning: {file}: {escape_unprintable(warning)}", err=True)
+    return text
 
 
 def _format_expiration(until: str) -> str:

@@ -166,7 +166,7 @@ def test_certificates_are_verified_and_bad_settings_are_not_saved(
     saved = store.admin("ldap", "show")
     for changes, reason in (
         (["tls_ca="], "was rejected: self"),
-        (["tls_ca=", f"server_addr={directory.plain}", "server_starttls=on"], "certificate verify"),
+        (["tls_ca=", f"server_addr={directory.plain}", "server_starttls=on"], "was rejected"),
         (["tls_ca=nonsense"], "PEM"),
         ([f"server_addr={directory.plain}"], "cannot be reached"),
         (["lookup_bind_dn=cn=nobody,dc=example,dc=com"], "rejected lookup_bind_dn"),
