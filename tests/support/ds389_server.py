@@ -19,6 +19,8 @@ from tests.support.waiting import eventually
 needs_389 = pytest.mark.skipif(not find_program("ns-slapd"), reason="389-ds-base is not installed")
 
 _TEMPLATES = Path("/usr/share/dirsrv/data")
+_ERRORS_LOG_LEVEL = "266354688"
+"""The default level. Any `-d` keeps the server in the foreground."""
 _SETTINGS = """dn: cn=config
 nsslapd-listenhost: 127.0.0.1
 nsslapd-threadnumber: 2
@@ -50,10 +52,11 @@ class Ds389Server(LdapServer):
         template = "\n".join(
             (_TEMPLATES / f"template-{name}.ldif").read_text() for name in ("dse", "suffix-db")
         )
+        template = re.sub(r"\n\n(?:\n|#.*\n)+", "\n\n", template)  # the server's parser is strict
         config = re.sub(r"%(\w+)%", lambda found: str(values.get(found[1], home)), template)
         (home / "dse.ldif").write_text(config.replace("dn: cn=config\n", _SETTINGS, 1))
         self.process = process = subprocess.Popen(
-            [find_program("ns-slapd") or "", "-D", home, "-d", "0"]
+            [find_program("ns-slapd") or "", "-D", home, "-d", _ERRORS_LOG_LEVEL]
         )
         eventually(lambda: process.poll() is not None or is_listening(self._ports[1]), 60)
         assert process.poll() is None, "ns-slapd did not start"
