@@ -80,9 +80,7 @@ def find_unmatchable_parts(
     if statement.principals is not None and not statement.principals.negated:
         yield from _check_principals(statement.principals, facts)
     for condition in statement.conditions:
-        # Only a trust policy has no resources. Its keys include the claims of identity providers.
-        if statement.resources or condition.key.startswith(("aws:", "iam:", "s3:", "sts:")):
-            yield from _check_condition(policy, condition, keys, facts)
+        yield from _check_condition(policy, condition, keys, facts)
 
 
 def _check_arn(field: str, arn: str, *, is_s3: bool) -> Iterator[Fault]:
@@ -113,7 +111,7 @@ def _check_condition(
 ) -> Iterator[Fault]:
     field = f"Condition.{condition.operator}"
     if not condition.holds_without_value:
-        yield from _check_key(field, condition.key, keys)
+        yield from _check_key(policy, field, condition.key, keys)
         if condition.key == "s3:tlsversion" and facts is not None and facts.may_lack_tls_version:
             yield Fault(Problem.TLS_VERSION_UNKNOWN, field)
     if condition.negated or condition.null_operand is not None:
@@ -124,7 +122,10 @@ def _check_condition(
             yield from _check_dn(field, value)
 
 
-def _check_key(field: str, key: str, keys: Collection[str]) -> Iterator[Fault]:
+def _check_key(policy: Policy, field: str, key: str, keys: Collection[str]) -> Iterator[Fault]:
+    # Only a trust policy has no resources. Its keys include the claims of identity providers.
+    if not policy.statements[0].resources and not key.startswith(("aws:", "iam:", "s3:", "sts:")):
+        return
     if "".join(key.partition("/")[:2]) not in keys:
         yield Fault(Problem.KEY_WITHOUT_VALUE, field, key, keys)
 
@@ -136,7 +137,7 @@ def _check_variables(
         text = text.replace("${$}{", "${")  # the translation escapes unknown variables
     for name in Pattern(text, variables=True).required_variables:
         if policy.has_variables:
-            yield from _check_key(field, name, keys)
+            yield from _check_key(policy, field, name, keys)
         else:
             yield Fault(Problem.VARIABLE_WITHOUT_VERSION, field, name)
 

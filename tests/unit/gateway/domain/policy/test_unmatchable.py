@@ -74,7 +74,8 @@ CASES: dict[str, list[dict[str, Any]]] = {
         when("aws:SourceVpc") | {"Effect": "Allow"},
         when("aws:ResourceTag/a") | {"Action": "iam:*", "Resource": "*"},
         when("ec2:Region") | {"Action": "ec2:*"},
-        when("id.example.com/a:sub") | {"Action": "sts:*", "Principal": "*", "Resource": None},
+        when("id.test/a:sub", "${id.test/a:aud}")
+        | {"Action": "sts:*", "Principal": "*", "Resource": None},
         when("aws:groups", "CN=A,DC=x", "StringEqualsIgnoreCase"),
         when("ldap:user", "cn=A*,dc=x", "StringLike"),
         principal(f"arn:aws:sts::{ACCOUNT}:assumed-role/ci/run"),
