@@ -34,12 +34,14 @@ RUN /opt/ostraka/bin/pip install --quiet --no-compile --no-deps --no-build-isola
         /opt/ostraka/lib/*/site-packages/placement /opt/ostraka/lib/*/site-packages/storage_node \
         /opt/ostraka/lib/*/site-packages/gateway /opt/ostraka/lib/*/site-packages/ops \
     && /opt/ostraka/bin/ostraka --help > /dev/null \
+    && /opt/ostraka/bin/python -I -B -m ops.runtime.licenses > /opt/ostraka/LICENSES \
     && install -d -o 10001 -g 10001 -m 0700 /opt/data
 
 FROM ${BASE} AS runtime
+# The licenses are those that the Python packages declare. /opt/ostraka/LICENSES has their texts.
 LABEL org.opencontainers.image.title="Ostraka" \
       org.opencontainers.image.description="An S3-compatible object store with erasure coding" \
-      org.opencontainers.image.licenses="Apache-2.0"
+      org.opencontainers.image.licenses="Apache-2.0 AND 0BSD AND BSD-2-Clause AND BSD-3-Clause AND CC0-1.0 AND ISC AND LGPL-3.0-or-later AND MIT AND MIT-0 AND PSF-2.0 AND Zlib"
 COPY --from=build /opt/ostraka /opt/ostraka
 COPY --from=build --chown=10001:10001 /opt/data /var/lib/ostraka
 COPY --from=build --chown=10001:10001 /opt/data /data

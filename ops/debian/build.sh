@@ -36,7 +36,7 @@ install -D -m 0644 -t "$tree/lib/systemd/system" ops/docs/systemd/ostraka*
 # The preset keeps the services disabled, even on the first boot of an image that contains this package.
 install -D -m 0644 ops/debian/ostraka.preset "$tree/lib/systemd/system-preset/50-ostraka.preset"
 install -D -m 0755 -t "$tree/usr/lib/ostraka" ops/debian/control-services
-install -D -m 0644 LICENSE "$tree/usr/share/doc/ostraka/copyright"
+"$home/bin/python" -I -B -m ops.runtime.licenses | install -D -m 0644 /dev/stdin "$tree/usr/share/doc/ostraka/copyright"
 
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)
 architecture=$(dpkg --print-architecture)

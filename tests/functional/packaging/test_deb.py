@@ -99,6 +99,7 @@ def test_the_installed_package_serves_and_its_removal_keeps_only_the_data(packag
     with private_machine(tmp_path) as machine:
         machine.run("dpkg", "--install", package)
         machine.run("ls", "--dereference", *FILES)
+        assert "LGPL" in machine.run("grep", "^ldap3 ", "/usr/share/doc/ostraka/copyright")
         assert machine.run("stat", "--format=%U %a", "/var/lib/ostraka") == "ostraka 700\n"
         assert machine.run("find", "/etc/systemd", "-name", "ostraka*") == "", "a unit is enabled"
         assert machine.run("find", HOME, "-name", "deleted_module*") == ""
