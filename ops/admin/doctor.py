@@ -9,6 +9,7 @@ import msgspec
 from ops.admin.status import DriveStatus, StatusResponse
 from ops.admin.targets import RuleFormat
 from ops.config.keep_times import DEFAULT_HISTORY_SUGGESTION
+from ops.health.certificate_rules import CERTIFICATE_DAYS_MIN
 from ops.health.inputs import ObservedDatabase
 from ops.health.problems import KINDS, Code
 from ops.health.result import Health, Severity
@@ -24,7 +25,6 @@ FREE_SHARE_MIN: Final = 0.1
 DRIVE_FLUSH_SECONDS_MAX: Final = 0.1
 COMMIT_SECONDS_MAX: Final = 0.05
 ROUND_TRIP_SECONDS_MAX: Final = 0.01
-CERTIFICATE_DAYS_MIN: Final = 21.0
 DESCRIPTORS_MIN: Final = 4096
 CONNECTIONS_SHARE_MAX: Final = 0.8
 LARGE_DATABASE_BYTES: Final = 8 << 30
@@ -87,7 +87,7 @@ class DoctorInputs(msgspec.Struct, frozen=True, kw_only=True):
     round_trips: Mapping[str, float | None] = {}
     """The round-trip time to each node in seconds, or None if the node does not respond."""
     certificates: Mapping[str, float] = {}
-    """The days until each certificate file expires."""
+    """The days until the first loaded certificate of each file expires."""
     regions: Mapping[str, str] = {}
     """The S3 region that each machine's gateway serves."""
     disks: tuple[FilesystemInfo, ...] = ()
@@ -267,7 +267,12 @@ def _check_network(inputs: DoctorInputs) -> _Findings:
 
 
 def _check_certificates(inputs: DoctorInputs) -> _Findings:
+    """Yield what health leaves out: short-lived certificates, and those of unknown expiry."""
+    problems = inputs.status.known_health().problems
+    reported = {one.values.get("path") for one in problems if "subject" in one.values}
     for name, days in inputs.certificates.items():
+        if name in reported:
+            continue
         if days < 0:
             yield f"the certificate {name} has expired or cannot be read", "health.md"
         elif days < CERTIFICATE_DAYS_MIN:

@@ -7,8 +7,6 @@ import time
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from cryptography import x509
-
 from gateway.ldap.administration import LdapAdministration
 from gateway.ldap.directory import Directory
 from gateway.ldap.errors import DirectoryError
@@ -21,11 +19,11 @@ from ops.admin.policy_checks import PolicyFindings, check_stored_policies
 from ops.admin.status import status_response
 from ops.admin.targets import find_uncertain_rules
 from ops.config.process_settings import ProcessSettings
+from ops.health.inputs import HealthInputs
 from ops.runtime.mounts import read_mounts
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.runtime.clock import SystemClock
 from placement.runtime.system_calls import is_clock_synchronized
-from placement.runtime.user_files import read_pem_file
 from storage_node.interface import NodeInterface
 
 NODE_TIMEOUT_SECONDS: Final = 3.0
@@ -64,7 +62,7 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
         commits=own.commits if own else 0,
         commit_seconds=own.seconds if own else 0.0,
         round_trips={name: one.round_trip if one else None for name, one in timings.items()},
-        certificates=days_until_certificates_expire(settings, _now_seconds()),
+        certificates=days_until_certificates_expire(status.inputs),
         regions=await backend.deployment.regions() if responds else {},
         is_default_keep_undecided=metadata.quotas.settings.default_keep_seconds is None,
         ineffective_policies=tuple(policies.certain),
@@ -114,22 +112,15 @@ def _now_seconds() -> float:
     return SystemClock().now_ns() / 1e9
 
 
-def days_until_certificates_expire(
-    settings: ProcessSettings, now_seconds: float
-) -> dict[str, float]:
-    """Return the days until each of this process's certificates expires, or -1 if unreadable."""
-    files = [settings.tls_cert]
-    if settings.cluster is not None:
-        files += [settings.cluster.etcd_cert, settings.cluster.etcd_ca, settings.cluster.node_ca]
-    days = {}
-    for file in filter(None, files):
-        try:
-            certificates = x509.load_pem_x509_certificates(read_pem_file(file))
-        except ValueError:
-            days[file] = -1.0
-            continue
-        ends = min(one.not_valid_after_utc.timestamp() for one in certificates)
-        days[file] = (ends - now_seconds) / 86400
+def days_until_certificates_expire(inputs: HealthInputs) -> dict[str, float]:
+    """Return for each file the days until a certificate loaded from it expires, or -1 if unknown."""
+    days: dict[str, float] = {}
+    for files in inputs.certificates.values():
+        for file in files:
+            left = -1.0
+            if not file.has_unknown_expiry:
+                left = (file.certificates[0].expires_seconds - inputs.now_seconds) / 86400
+            days[file.path] = min(left, days.get(file.path, left))
     return days
 
 

@@ -32,6 +32,7 @@ from placement.ids import DriveId
 from placement.membership.records import MachineRecord, target_member_count
 from placement.metastore.etcd import AlarmKind, MemberStatus, headroom_bytes
 from placement.metastore.interface import Metastore
+from placement.runtime.certificates import LoadedFile
 from storage_node.drive.recovery import read_boot_id
 from storage_node.interface import WRITABLE, DriveReport, NodeInterface
 
@@ -183,6 +184,7 @@ class _NodeStats(msgspec.Struct):
     clients: list[tuple[str, str]] = []
     clients_without_database: list[str] = []
     traffic: NodeTraffic | None = None
+    certificates: list[LoadedFile] = []
     empty_directories: dict[str, EmptyPath] = {}
 
 
@@ -195,6 +197,7 @@ class CollectedNodeInfo(msgspec.Struct):
     """Each node's run id, which changes at each restart and may not be registered in etcd yet."""
     clients_without_database: set[str] = set()
     traffic: dict[str, NodeTraffic] = {}
+    certificates: dict[str, list[LoadedFile]] = {}
     empty_directories: dict[str, EmptyPath] = {}
 
     @property
@@ -233,6 +236,7 @@ class NodeInfoCollector:
                 continue
             stats, offset = response
             survey.versions[f"node {name}"] = stats.build
+            survey.certificates[f"node {name}"] = stats.certificates
             if stats.traffic:
                 survey.traffic[name] = stats.traffic
             if stats.run:

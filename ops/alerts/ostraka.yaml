@@ -227,6 +227,20 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the clock has jumped, or the store was switched off"
           runbook_url: ops/runbooks/OstrakaClockJumped.md
+      - alert: OstrakaCertificateExpires
+        expr: max by (job) (ostraka_health_problems{problem=~"certificate_expiring|certificate_expired|bundled_ca_expired"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a loaded certificate expires soon or has expired"
+          runbook_url: ops/runbooks/OstrakaCertificateExpires.md
+      - alert: OstrakaCertificateReloadFails
+        expr: max by (job) (ostraka_health_problems{problem="certificate_reload_failed"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a changed certificate or key cannot be loaded"
+          runbook_url: ops/runbooks/OstrakaCertificateReloadFails.md
       - alert: OstrakaLdapSyncFails
         expr: max by (job) (ostraka_health_problems{problem=~"ldap_unavailable|ldap_users_unverified|ldap_removals_held"}) > 0
         for: 5m

@@ -834,3 +834,29 @@ tests:
               summary: 's: a background job makes no progress'
               runbook_url: ops/runbooks/OstrakaJobStalled.md
       - {eval_time: 20m, alertname: OstrakaJobStalled}
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="certificate_expiring",severity="warning"}', values: '0x5 1x10 0x10'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: OstrakaCertificateExpires}
+      - eval_time: 13m
+        alertname: OstrakaCertificateExpires
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'warning'}
+            exp_annotations:
+              summary: 's: a loaded certificate expires soon or has expired'
+              runbook_url: ops/runbooks/OstrakaCertificateExpires.md
+      - {eval_time: 20m, alertname: OstrakaCertificateExpires}
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="certificate_reload_failed",severity="warning"}', values: '0x5 1x10 0x10'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: OstrakaCertificateReloadFails}
+      - eval_time: 13m
+        alertname: OstrakaCertificateReloadFails
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'warning'}
+            exp_annotations:
+              summary: 's: a changed certificate or key cannot be loaded'
+              runbook_url: ops/runbooks/OstrakaCertificateReloadFails.md
+      - {eval_time: 20m, alertname: OstrakaCertificateReloadFails}

@@ -2,7 +2,7 @@
 
 from ops.dashboards.frame import store_dashboard
 from ops.dashboards.panels import graph
-from ops.dashboards.queries import STORE
+from ops.dashboards.queries import STORE, Query
 
 _SELECTED_INSTANCES = STORE.where('instance=~"$instance"')
 _PROCESS = "instance, process"
@@ -11,6 +11,14 @@ _PSS_MEMORY = _SELECTED_INSTANCES.where('kind="proportional"')
 CPU_CORES = _SELECTED_INSTANCES.sum_rate("ostraka_process_cpu_seconds_total", by=_PROCESS)
 EVENT_LOOP_LAG = _SELECTED_INSTANCES.max("ostraka_event_loop_lag_seconds", by=_PROCESS)
 RESIDENT_MEMORY = _RSS_MEMORY.max("ostraka_process_memory_bytes", by=_PROCESS)
+
+
+def _count_certificate_files(metric: str, condition: str, legend: str) -> Query:
+    """Count the files whose metric meets a condition. A store without certificates shows 0."""
+    files = f"group by (job, holder, file) ({_SELECTED_INSTANCES.series(metric)} {condition})"
+    stores = f"group by (job) ({_SELECTED_INSTANCES.series('ostraka_process_open_files')})"
+    return Query(f"count by (job) ({files}) or 0 * {stores}", "{{job}}: " + legend)
+
 
 PROCESSES = store_dashboard(
     name="processes",
@@ -52,6 +60,22 @@ PROCESSES = store_dashboard(
                 title="Open file descriptors",
                 description="Open connections and files of each process.",
                 queries=(_SELECTED_INSTANCES.max("ostraka_process_open_files", by=_PROCESS),),
+            ),
+            graph(
+                title="Certificates",
+                description="Loaded certificate files that need attention. `ostraka admin status` "
+                "and `doctor` name them.",
+                queries=(
+                    _count_certificate_files(
+                        "ostraka_certificate_expiry_timestamp_seconds",
+                        "< time() + 21 * 86400",
+                        "expire within 21 days",
+                    ),
+                    _count_certificate_files(
+                        "ostraka_certificate_reload_failed", "> 0", "cannot be reloaded"
+                    ),
+                ),
+                width=24,
             ),
         ),
     },

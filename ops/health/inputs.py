@@ -15,6 +15,7 @@ from placement.ids import DriveId
 from placement.membership.conflicts import NameConflict
 from placement.membership.records import DriveRecord
 from placement.metastore.postgres.statistics import DatabaseStatistics
+from placement.runtime.certificates import LoadedFile
 from storage_node.interface import DriveReport
 
 NODE_OFFLINE_REASON = "its node is offline"
@@ -188,6 +189,8 @@ class HealthInputs:
     """The number of registered drives that are not in the map."""
     clock_offsets: Mapping[str, float] = field(default_factory=dict)
     """The seconds by which each machine's clock, including ours, is ahead of ours."""
+    certificates: Mapping[str, Sequence[LoadedFile]] = field(default_factory=dict)
+    """The certificate files that each service has loaded."""
     store_time: StoreTime | None = None
     versions: Mapping[str, str] = field(default_factory=dict)
     """The Ostraka build that each process runs."""

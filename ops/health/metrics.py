@@ -1,7 +1,7 @@
 """The Prometheus metrics that are derived from a store's health."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 from prometheus_client.core import GaugeMetricFamily, Metric
@@ -9,6 +9,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from ops.health.problems import KINDS, Code
 from ops.health.result import Health, State
 from ops.runtime.metrics import MetricRows
+from placement.runtime.certificates import LoadedFile
 from storage_node.interface import DriveReport
 
 
@@ -69,4 +70,27 @@ def slow_drive_family(health: Health, reports: Iterable[DriveReport]) -> Metric:
     return MetricRows(["drive"], ((one.path, one.drive.hex() in slow) for one in reports)).gauge(
         "ostraka_drive_slow",
         "1 while the drive or its node is far slower than its peers. Otherwise 0.",
+    )
+
+
+def certificate_families(loaded: Mapping[str, Sequence[LoadedFile]]) -> Iterator[Metric]:
+    """Yield the metrics of the loaded certificates. Where workers differ, the worst value counts."""
+    expiries: dict[tuple[str, str, str], int] = {}
+    failures: dict[tuple[str, str], bool] = {}
+    for service, files in loaded.items():
+        for file in files:
+            place = (service, file.path)
+            failures[place] = failures.get(place, False) or bool(file.reload_error)
+            for one in file.certificates:
+                key = (*place, one.subject)
+                expiries[key] = min(one.expires_seconds, expiries.get(key, one.expires_seconds))
+    yield MetricRows(
+        ["holder", "file", "subject"], ((*key, at) for key, at in expiries.items())
+    ).gauge(
+        "ostraka_certificate_expiry_timestamp_seconds",
+        "Unix time at which a loaded certificate expires. Covers the first ten of each file to expire.",
+    )
+    yield MetricRows(["holder", "file"], ((*key, fails) for key, fails in failures.items())).gauge(
+        "ostraka_certificate_reload_failed",
+        "1 while a changed certificate or key cannot be loaded, so that the previous one stays in use.",
     )

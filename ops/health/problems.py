@@ -90,6 +90,10 @@ class Code(StrEnum):
     CLOCK_UNCONFIRMED = auto()
     CLOCK_RETURNED = auto()
     HISTORY_IN_FUTURE = auto()
+    CERTIFICATE_EXPIRED = auto()
+    CERTIFICATE_RELOAD_FAILED = auto()
+    CERTIFICATE_EXPIRING = auto()
+    BUNDLED_CA_EXPIRED = auto()
     LDAP_UNAVAILABLE = auto()
     LDAP_USERS_UNVERIFIED = auto()
     LDAP_REMOVALS_HELD = auto()
@@ -156,6 +160,7 @@ _CLASS_SHORTAGE = ProblemKind(_WARNING, _NONE, "drives", "OstrakaDriveClassDegra
 _CLOCK_JUMP = ProblemKind(_WARNING, _NONE, "clocks", "OstrakaClockJumped")
 _LAYOUT_FAULT = ProblemKind(_WARNING, _DEGRADED, "drives", "maintenance.md")
 _LAYOUT_NOTE = ProblemKind(_INFO, _NONE, "drives", "maintenance.md")
+_EXPIRY = ProblemKind(_WARNING, _NONE, "certificates", "OstrakaCertificateExpires")
 _LDAP_FAULT = ProblemKind(_WARNING, _NONE, "settings", "OstrakaLdapSyncFails")
 
 KINDS: Final[dict[str, ProblemKind]] = {
@@ -246,6 +251,10 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.CLOCK_UNCONFIRMED: _CLOCK_JUMP,
     Code.CLOCK_RETURNED: ProblemKind(_INFO, _NONE, "clocks", "time.md"),
     Code.HISTORY_IN_FUTURE: _CLOCK_JUMP,
+    Code.CERTIFICATE_EXPIRED: _EXPIRY._replace(severity=_CRITICAL),
+    Code.CERTIFICATE_RELOAD_FAILED: _EXPIRY._replace(runbook="OstrakaCertificateReloadFails"),
+    Code.CERTIFICATE_EXPIRING: _EXPIRY,
+    Code.BUNDLED_CA_EXPIRED: _EXPIRY,
     Code.LDAP_UNAVAILABLE: _LDAP_FAULT,
     Code.LDAP_USERS_UNVERIFIED: _LDAP_FAULT,
     Code.LDAP_REMOVALS_HELD: _LDAP_FAULT,

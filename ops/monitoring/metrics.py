@@ -18,7 +18,12 @@ from gateway.tenants.usage import Usage
 from ops.canary.metrics import canary_metric_families
 from ops.canary.result import CanaryResult
 from ops.health.inputs import ObservedDatabase
-from ops.health.metrics import drive_class_families, health_metric_families, slow_drive_family
+from ops.health.metrics import (
+    certificate_families,
+    drive_class_families,
+    health_metric_families,
+    slow_drive_family,
+)
 from ops.health.result import Health
 from ops.keeper.job_status import (
     DeliveryCounts,
@@ -41,6 +46,7 @@ from ops.monitoring.space_metrics import UsableSpace, space_metric_families
 from ops.runtime.metrics import MetricRows
 from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessResourceUsage
 from placement.recovery_speed import DEFAULT_RECOVERY_SPEED, RecoverySpeed
+from placement.runtime.certificates import LoadedFile
 from storage_node.interface import DriveCondition, DriveReport
 
 LIFECYCLE_OUTCOMES = (
@@ -80,6 +86,8 @@ class StoreCounts:
     commits: Mapping[str, CommitStats] = field(default_factory=dict)
     """The group commits of each kind ("metadata", "shards")."""
     processes: tuple[ProcessResourceUsage, ...] = ()
+    certificates: Mapping[str, Sequence[LoadedFile]] = field(default_factory=dict)
+    """The certificate files that each service has loaded."""
     repairs_pending: int = 0
     repairs_done: int = 0
     jobs: JobStatuses = field(default_factory=JobStatuses)
@@ -207,6 +215,7 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
     yield from _metadata_metrics(counts)
     yield from postgres_metric_families(counts.database)
     yield from _process_metrics(counts.processes)
+    yield from certificate_families(counts.certificates)
 
 
 def _node_metrics(counts: StoreCounts) -> Iterator[Metric]:
@@ -214,6 +223,7 @@ def _node_metrics(counts: StoreCounts) -> Iterator[Metric]:
     yield from _shard_metrics(counts.drive_counts)
     yield from _commit_metrics(counts.commits)
     yield from _process_metrics(counts.processes)
+    yield from certificate_families(counts.certificates)
 
 
 def _drives_by_state_gauge(node: str, drives: Iterable[DriveReport]) -> Metric:

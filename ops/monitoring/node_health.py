@@ -8,6 +8,7 @@ from ops.monitoring.drive_counts import drive_counts, shard_commit_counts
 from ops.monitoring.metrics import StoreCounts, render_node_metrics
 from ops.monitoring.process_counters import MonotonicCounters
 from ops.runtime.process_metrics import ProcessMonitor
+from placement.runtime.tls import check_loaded_certificates
 from storage_node.interface import LOST, DriveReport
 from storage_node.node import Node
 
@@ -48,6 +49,7 @@ class NodeHealth:
         counts = StoreCounts(node=self.name, processes=(self._watch.counts(),))
         if self.node is not None and self.name:
             counts.drives = tuple(self._with_node_name(report) for report in self.node.reports())
+            counts.certificates = {f"node {self.name}": check_loaded_certificates()}
             stats = self.node.stats()
             counts.drive_counts = tuple(drive_counts(counts.drives, stats, self._grown))
             counts.commits = {"shards": shard_commit_counts(stats, self._grown)}

@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+from functools import partial
 
 from gateway.http.audit_log import AuditLog
 from ops.admin.api.app import build_admin_app
@@ -15,6 +16,8 @@ from ops.config.process_settings import ProcessSettings
 from ops.processes.audit import open_audit_log, reopen_on_sighup
 from ops.runtime.process_metrics import ProcessMonitor
 from ops.store.clients import Clients
+from placement.membership.certificate_reports import publish_certificates
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 
 
 class AdminApiPort(AdminPortServer):
@@ -23,7 +26,9 @@ class AdminApiPort(AdminPortServer):
     Health checks work from the start. Signed requests get 503 until `admit` is called.
     """
 
-    def __init__(self, settings: ProcessSettings, listener: socket.socket) -> None:
+    def __init__(self, settings: ProcessSettings, listener: socket.socket, service: str) -> None:
+        """`service` names this gateway or keeper in status and metrics."""
+        self._service = service
         self._settings = settings
         self._watch = ProcessMonitor(settings.role).start()
         self._resources = contextlib.AsyncExitStack()
@@ -47,8 +52,23 @@ class AdminApiPort(AdminPortServer):
         canary = Canary(clients, settings.encryption)
         on_stop(canary.close)
         deployment = ClusterDeployment(clients)
-        backend = AdminBackend(settings, clients, deployment, self._watch, canary.start_and_report)
+        backend = AdminBackend(
+            settings,
+            clients,
+            deployment,
+            self._watch,
+            canary.start_and_report,
+            service=self._service,
+        )
         on_stop(backend.close)
+        publish = partial(
+            publish_certificates,
+            clients.membership,
+            self._service,
+            clients.clock,
+            backend.check_certificates,
+        )
+        on_stop(cancel_and_wait, start_restarting_task(publish, clients.clock, "certificates"))
         if settings.workers:
             canary.start()
             backend.traffic.start()

@@ -225,7 +225,7 @@ async def run_cluster_keeper(
     set_log_role("keeper", default_level=logging.INFO)
     settings = options.settings
     assert settings.cluster is not None
-    port = AdminApiPort(settings, options.listener)
+    port = AdminApiPort(settings, options.listener, f"keeper {options.name}")
     await port.start()
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(port.stop)

@@ -34,6 +34,7 @@ from ops.runtime.verbs import WorkerVerb
 from ops.store.clients import Clients, build_context, connect
 from placement.rpc.server import Request, RpcServer
 from placement.runtime.descriptors import raise_descriptor_limit
+from placement.runtime.tls import check_loaded_certificates
 
 log = logging.getLogger("ostraka.worker")
 
@@ -87,6 +88,7 @@ async def run_worker(
                 *[log for log in (access_log, audit_log) if log],
             ),
             WorkerVerb.PROCESS_STATS: watch.handler(clients.commits),
+            WorkerVerb.CERTIFICATES: _report_certificates,
             WorkerVerb.TRACE: _build_trace_poll_handler(watched),
         },
         name="worker",
@@ -209,6 +211,10 @@ def _build_trace_poll_handler(watched: RequestTraceCollector) -> Callable[[Reque
         request.reply(msgspec.msgpack.encode(watched.collect(query)))
 
     return handle
+
+
+def _report_certificates(request: Request) -> None:
+    request.reply(msgspec.msgpack.encode(check_loaded_certificates()))
 
 
 def _open_access_log(settings: ProcessSettings, clock: object) -> AccessLog | None:

@@ -28,6 +28,7 @@ from ops.monitoring.space_metrics import UsableSpace
 from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessResourceUsage
 from placement.ids import DriveId
 from placement.recovery_speed import RecoverySpeed
+from placement.runtime.certificates import LoadedCertificate, LoadedFile
 from storage_node.interface import DriveCondition, DriveReport
 
 
@@ -71,6 +72,10 @@ LABELS = {
     "process": "`storage`, `keeper`, `node`, `worker-N`, …",
     "tolerance": "Number of further drive failures that a blob survives, from `0` to m, or `lost` "
     "if it is currently unreadable",
+    "holder": "Gateway, keeper, writer or node that has loaded a certificate, or `local` on a "
+    "single machine",
+    "file": "Path of a certificate file",
+    "subject": "Subject of a certificate",
     "le": "Upper bound of a histogram bucket",
 }
 """The description of every metric label. Metrics must not use any other label."""
@@ -151,6 +156,7 @@ def _sample_counts() -> StoreCounts:
         metadata=MetadataStats(2, 1, 3, full=False),
         space=UsableSpace(1, 2, 3.0),
         node="local",
+        certificates={"local": [LoadedFile("/c", (LoadedCertificate(2, 1, "CN=s"),))]},
         canary=CanaryResult(write=StepResult(1.0, 0.01)),
         health=Health(
             state=State.OK,

@@ -10,6 +10,7 @@ class WorkerVerb(IntEnum):
     PROCESS_STATS = 97
     TRACE = 98
     """Takes a `TracePoll` and returns a `TraceSample`."""
+    CERTIFICATES = 99
 
 
 class StorageVerb(IntEnum):

@@ -7,10 +7,16 @@ restart.
 import logging
 import os
 import ssl
+import threading
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
+from pathlib import Path
 from typing import Any, Generic, NamedTuple, TypeVar
+from weakref import WeakSet
 
+import msgspec
+
+from placement.runtime.certificates import LoadedFile, describe_file, split_certificates
 from placement.runtime.user_files import clean_pem_path
 
 _log = logging.getLogger("ostraka.tls")
@@ -40,15 +46,18 @@ class FileBackedValueCache(Generic[_Value]):
         self._state = self._stat_files()
         self._failed_state: object = None
         self._value = make()
+        self.error = ""
+        """Why the last `get` returned an outdated value, or "" if it did not."""
 
     def get(self) -> _Value:
         """Return the current value. If rebuilding fails, keep the previous one, because a
         certificate may be replaced before its key."""
-        state = self._stat_files()
+        state, self.error = self._stat_files(), ""
         if state != self._state:
             try:
                 self._value = self._make()
             except (OSError, ValueError) as error:
+                self.error = str(error)
                 if state != self._failed_state:
                     self._failed_state = state
                     _log.warning(
@@ -65,10 +74,15 @@ class FileBackedValueCache(Generic[_Value]):
         return tuple(map(_file_fingerprint, self._paths))
 
 
+_LoadedBlocks = dict[tuple[str, bool], tuple[bytes, ...]]
+"""The certificates in use, by their file's path and whether they are trusted as CAs."""
+
+
 class _ReloadingContext(ssl.SSLContext):
     """An SSL context that delegates each new connection to the most recently loaded context."""
 
     reloader: FileBackedValueCache[ssl.SSLContext]
+    loaded: _LoadedBlocks
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
         return self.reloader.get().wrap_bio(*arguments, **options)
@@ -77,18 +91,53 @@ class _ReloadingContext(ssl.SSLContext):
         return self.reloader.get().wrap_socket(*arguments, **options)
 
 
+_contexts: WeakSet[_ReloadingContext] = WeakSet()
+_contexts_lock = threading.Lock()
+
+
+def check_loaded_certificates() -> list[LoadedFile]:
+    """Reload the changed files of this process's contexts, and describe what is then in use."""
+    with _contexts_lock:
+        contexts = list(_contexts)
+    files = set()
+    for context in contexts:
+        context.reloader.get()
+        for (path, is_ca), blocks in context.loaded.items():
+            file = describe_file(path, blocks, is_ca=is_ca)
+            files.add(msgspec.structs.replace(file, reload_error=context.reloader.error))
+    return sorted(files)
+
+
+def _create_reloading_context(
+    protocol: int, paths: Sequence[str], build: Callable[[_LoadedBlocks], ssl.SSLContext]
+) -> ssl.SSLContext:
+    """Return a context that runs `build` after each change. `build` records what it loads."""
+    in_use: _LoadedBlocks = {}
+
+    def load() -> ssl.SSLContext:
+        loaded: _LoadedBlocks = {}
+        built = build(loaded)
+        in_use.update(loaded)
+        return built
+
+    context = _ReloadingContext(protocol)
+    context.reloader, context.loaded = FileBackedValueCache(paths, load), in_use
+    if in_use:
+        with _contexts_lock:
+            _contexts.add(context)
+    return context
+
+
 def server_context(certificate: str, key: str) -> ssl.SSLContext:
     """Return a server context that presents the certificate and requests none from clients. Raise
     OSError or ValueError if the files are unusable."""
 
-    def build() -> ssl.SSLContext:
+    def build(loaded: _LoadedBlocks) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        _load_certificate(context, certificate, key)
+        loaded[certificate, False] = _load_certificate(context, certificate, key)
         return context
 
-    context = _ReloadingContext(ssl.PROTOCOL_TLS_SERVER)
-    context.reloader = FileBackedValueCache((certificate, key), build)
-    return context
+    return _create_reloading_context(ssl.PROTOCOL_TLS_SERVER, (certificate, key), build)
 
 
 def client_context(
@@ -101,9 +150,11 @@ def client_context(
     """
     assert files.ca_file or not pinned
 
-    def build() -> ssl.SSLContext:
+    def build(loaded: _LoadedBlocks) -> ssl.SSLContext:
         with clean_pem_path(files.ca_file) if files.ca_file else nullcontext() as ca_file:
             context = ssl.create_default_context(cafile=ca_file)
+            if ca_file:
+                loaded[files.ca_file, True] = split_certificates(Path(ca_file).read_bytes())
         # Python 3.13's strict mode requires extensions that many private CAs lack. The chain, host
         # name and dates are still checked.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -114,12 +165,12 @@ def client_context(
         if alpn:
             context.set_alpn_protocols(list(alpn))
         if files.certificate:
-            _load_certificate(context, files.certificate, files.key)
+            loaded[files.certificate, False] = _load_certificate(
+                context, files.certificate, files.key
+            )
         return context
 
-    context = _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.reloader = FileBackedValueCache(watched_paths(files), build)
-    return context
+    return _create_reloading_context(ssl.PROTOCOL_TLS_CLIENT, watched_paths(files), build)
 
 
 def watched_paths(files: TlsFiles) -> tuple[str, ...]:
@@ -127,10 +178,12 @@ def watched_paths(files: TlsFiles) -> tuple[str, ...]:
     return ca_file, files.certificate, files.key
 
 
-def _load_certificate(context: ssl.SSLContext, certificate: str, key: str) -> None:
+def _load_certificate(context: ssl.SSLContext, certificate: str, key: str) -> tuple[bytes, ...]:
+    """Load a chain and its key, and return the chain's certificates."""
     with clean_pem_path(certificate) as chain, clean_pem_path(key or certificate) as private_key:
         # The empty password keeps OpenSSL from prompting on the terminal.
         context.load_cert_chain(chain, private_key, password="")
+        return split_certificates(Path(chain).read_bytes())
 
 
 def _file_fingerprint(path: str) -> tuple[int, ...]:

@@ -24,6 +24,8 @@ from ops.monitoring.metrics import DriveCounts, StoreCounts
 from ops.runtime.process_metrics import ProcessMonitor
 from ops.store.clients import Clients
 from placement.recovery_speed import RecoverySpeed, parse_recovery_speed
+from placement.runtime.certificates import LoadedFile
+from placement.runtime.tls import check_loaded_certificates
 
 
 class AdminBackend:
@@ -37,7 +39,9 @@ class AdminBackend:
         watch: ProcessMonitor,
         canary_result: Callable[[], CanaryResult],
         traffic: WorkerTraffic | None = None,
+        service: str = "local",
     ) -> None:
+        self._service = service
         self.clients = clients
         self.deployment = deployment
         self.settings = settings
@@ -61,8 +65,10 @@ class AdminBackend:
         await self.traffic.close()
 
     async def status(self) -> Status:
-        (inputs, jobs, space), workers_respond = await asyncio.gather(
-            self.deployment.observe(), self._workers.any_worker_responds()
+        (inputs, jobs, space), workers_respond, certificates = await asyncio.gather(
+            self.deployment.observe(),
+            self._workers.any_worker_responds(),
+            self.check_certificates(),
         )
         topology, clock = self.clients.topology, self.clients.clock
         inputs = replace(
@@ -72,6 +78,7 @@ class AdminBackend:
             canary=self._canary_result(),
             workers_respond=workers_respond,
             failed_reads=self.traffic.failed_reads.recent_failure_count(clock.monotonic()),
+            certificates={**inputs.certificates, self._service: certificates},
             map=topology.map,
             earlier_maps=topology.earlier_maps,
             slow_hardware=topology.slow_hardware,
@@ -80,6 +87,10 @@ class AdminBackend:
         async with self._assess_lock:
             health = await asyncio.to_thread(assess_health, inputs)
         return Status(inputs, health, jobs, space, self._recovery_speed())
+
+    async def check_certificates(self) -> list[LoadedFile]:
+        """Return what this process and its workers have loaded, after reloading changed files."""
+        return sorted({*check_loaded_certificates(), *await self._workers.check_certificates()})
 
     async def check_ok_to_stop(self, machines: Sequence[str]) -> StopAnswer:
         """Return whether these machines may stop now. Raises AdminError for an unknown name."""
@@ -106,6 +117,7 @@ class AdminBackend:
             drives=tuple(status.inputs.reports),
             jobs=status.jobs,
             health=status.health,
+            certificates=status.inputs.certificates,
             canary=status.inputs.canary,
             metadata=status.metadata_space,
             database=status.inputs.database,

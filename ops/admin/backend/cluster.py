@@ -35,12 +35,14 @@ from ops.runtime.process_metrics import MetadataStats, ProcessMonitor
 from ops.store.clients import Clients
 from ops.store.metadata_age import read_metadata_state
 from placement.errors import MetastoreUnavailable, PeerUnavailable
+from placement.membership.certificate_reports import read_certificate_reports
 from placement.membership.conflicts import NameConflict, read_name_conflicts
 from placement.membership.machines import read_member_machines
 from placement.membership.movable_records import EtcdOrPostgresMetastore
 from placement.membership.records import CLUSTER, MachineRecord, read_machines
 from placement.metastore.etcd.store import EtcdMetastore
 from placement.metastore.interface import Range
+from placement.runtime.certificates import LoadedFile
 from storage_node.interface import DriveReport
 
 
@@ -52,6 +54,7 @@ class _PublishedStatus(NamedTuple):
     machines: Collection[MachineRecord] = ()
     name_conflicts: Sequence[NameConflict] = ()
     member_machines: Mapping[str, str] | None = None
+    certificates: Mapping[str, Sequence[LoadedFile]] = {}
 
 
 class ClusterDeployment:
@@ -98,7 +101,7 @@ class ClusterDeployment:
             self._surveyor.survey(),
         )
         published = records or _PublishedStatus(JobStatuses(), {})
-        jobs, last_seen, machines, name_conflicts, member_machines = published
+        jobs, last_seen, machines, name_conflicts, member_machines, certificates = published
         has_skipped_drives = True
         keeper, etcd_responds = keeper_findings_of(jobs), records is not None
         if etcd_responds and database.responds:
@@ -140,6 +143,7 @@ class ClusterDeployment:
             name_conflicts=name_conflicts,
             unused_drives=len(member.view.drives.keys() - placed),
             clock_offsets=survey.clock_offsets,
+            certificates={**certificates, **survey.certificates},
             versions=survey.versions,
             lacks_gateway=survey.lacks_gateway,
             traffic=survey.traffic,
@@ -214,6 +218,7 @@ class ClusterDeployment:
                 (await read_machines(membership)).values(),
                 await read_name_conflicts(membership),
                 await read_member_machines(membership),
+                await read_certificate_reports(membership),
             )
         except MetastoreUnavailable:
             return None

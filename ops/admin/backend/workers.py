@@ -15,6 +15,7 @@ from ops.runtime.process_metrics import ProcessResourceUsage
 from ops.runtime.verbs import WorkerVerb
 from placement.errors import PeerUnavailable
 from placement.rpc.client import RpcClient
+from placement.runtime.certificates import LoadedFile
 
 WORKER_TIMEOUT_SECONDS = 2.0
 T = TypeVar("T")
@@ -48,6 +49,10 @@ class GatewayWorkers:
     async def resource_usage(self) -> list[ProcessResourceUsage]:
         responses = await self._query_workers(WorkerVerb.PROCESS_STATS, ProcessResourceUsage)
         return [one for one in responses if one is not None]
+
+    async def check_certificates(self) -> list[LoadedFile]:
+        responses = await self._query_workers(WorkerVerb.CERTIFICATES, list[LoadedFile])
+        return [file for files in responses for file in files or ()]
 
     async def trace(self, poll: TracePoll) -> list[TraceSample]:
         """Return each worker's requests that finished since this trace client last polled."""

@@ -16,6 +16,7 @@ from ops.health.node_traffic import NodeTraffic
 from ops.store.empty_directories import EmptyDirectoryFinder
 from placement.rpc.server import Request, RpcServer
 from placement.runtime.clock import Clock
+from placement.runtime.tls import check_loaded_certificates
 from storage_node.node import Node
 from storage_node.rpc import wire
 
@@ -58,6 +59,7 @@ def build_stats_handler(
             "clients": sorted({(name, one.build) for name, one in clients}),
             "clients_without_database": [name for name, one in clients if not one.has_database],
             "empty_directories": msgspec.to_builtins(empty),
+            "certificates": msgspec.to_builtins(check_loaded_certificates()),
             "traffic": msgspec.to_builtins(traffic),
         }
         request.reply(wire.encode({**stats, **details}))

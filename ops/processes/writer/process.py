@@ -20,6 +20,7 @@ from ops.processes.writer.options import WriterSettings
 from ops.store.cluster_settings import join_etcd
 from ops.store.metadata_age import build_deletion_hold
 from placement.errors import MetastoreUnavailable, PlacementError
+from placement.membership.certificate_reports import publish_certificates
 from placement.membership.leadership import Leadership
 from placement.membership.location import read_location
 from placement.membership.records import NodeRecord, encode
@@ -101,7 +102,10 @@ class WriterProcess:
         """Run until cancelled."""
         try:
             await run_until_first_ends(
-                self._run_election_loop(), self._read_statistics(), self._publish_reports()
+                self._run_election_loop(),
+                self._read_statistics(),
+                self._publish_reports(),
+                publish_certificates(self._etcd, f"writer {self._name}", self._clock),
             )
         finally:
             self._database.close()

@@ -16,7 +16,7 @@ BY_HAND = Path(__file__).parents[3] / "ops" / "docs" / "by-hand.md"
 
 
 def certificate_for_loopback(
-    folder: Path, addresses: Sequence[str] = ("127.0.0.1",)
+    folder: Path, addresses: Sequence[str] = ("127.0.0.1",), *, hours_left: float = 1
 ) -> tuple[Path, Path]:
     """Write a self-signed certificate and its key, and return both paths."""
     key = ec.generate_private_key(ec.SECP256R1())
@@ -30,7 +30,7 @@ def certificate_for_loopback(
         .public_key(key.public_key())
         .serial_number(1)
         .not_valid_before(now - datetime.timedelta(hours=1))
-        .not_valid_after(now + datetime.timedelta(hours=1))
+        .not_valid_after(now + datetime.timedelta(hours=hours_left))
         .add_extension(x509.SubjectAlternativeName(hosts), False)
         .sign(key, hashes.SHA256())
     )

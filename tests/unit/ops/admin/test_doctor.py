@@ -2,6 +2,7 @@
 
 import ast
 import re
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -11,11 +12,10 @@ import pytest
 from ops.admin import doctor
 from ops.admin.doctor import CHECKS, DoctorInputs, FilesystemInfo, applicable_checks, run_checks
 from ops.admin.doctor_inputs import days_until_certificates_expire
-from ops.config.process_settings import ProcessSettings
 from ops.health.inputs import EtcdMember, LocalMetadata, ObservedDatabase, ObservedEtcdState
 from ops.runtime.documentation import page_path
+from placement.runtime.certificates import LoadedCertificate, LoadedFile
 from placement.runtime.system_calls import is_clock_synchronized
-from tests.support.doubles.certificates import certificate_for_loopback
 from tests.support.doubles.health_inputs import cluster, machine, response
 
 ONE_DOWN = [EtcdMember(name=f"m{number}", is_online=number != 2) for number in (1, 2, 3)]
@@ -107,11 +107,14 @@ def test_only_what_the_store_has_is_checked() -> None:
     assert applicable_checks(with_database) == CHECKS
 
 
-def test_certificates_are_read_from_their_files(tmp_path: Path) -> None:
-    certificate, _ = certificate_for_loopback(tmp_path)
-    settings = ProcessSettings(role="keeper", cluster_key=b"", tls_cert=str(certificate))
-    (days,) = days_until_certificates_expire(settings, 0.0).values()
-    assert days > 20_000
-    settings = msgspec.structs.replace(settings, tls_cert=str(tmp_path / "none.pem"))
-    assert days_until_certificates_expire(settings, 0.0) == {str(tmp_path / "none.pem"): -1.0}
+def test_each_loaded_certificate_is_reported_once() -> None:
+    files = [
+        LoadedFile("/old", (LoadedCertificate(86_400, -90 * 86_400, "CN=a"),)),
+        LoadedFile("/short", (LoadedCertificate(86_400, 0, "CN=a"),)),
+        LoadedFile("/odd", (), has_unknown_expiry=True),
+    ]
+    inputs = replace(machine("uuuuuu"), certificates={"local": files}, now_seconds=0)
+    days = days_until_certificates_expire(inputs)
+    assert days == {"/old": 1, "/short": 1, "/odd": -1}
+    assert len(run_checks(DoctorInputs(status=response(inputs), certificates=days))) == 3
     assert is_clock_synchronized() in (True, False)

@@ -8,14 +8,12 @@ import zipfile
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from typer.testing import CliRunner
 
 from gateway.minio_admin.iam_export import parse_export
-from ops.admin.doctor_inputs import days_until_certificates_expire
 from ops.cli.admin.iam import IamOptions
 from ops.cli.admin.main import admin
 from ops.cli.admin.options import AdminOptions
@@ -34,7 +32,12 @@ from ops.config.vault_file import read_vault_file
 from ops.console.sign_in import OidcSignInFlow
 from ops.processes.console_command import _read_session_key
 from ops.store.cluster_settings import cluster_settings, read_cluster_key
-from placement.runtime.tls import TlsFiles, client_context, server_context
+from placement.runtime.tls import (
+    TlsFiles,
+    check_loaded_certificates,
+    client_context,
+    server_context,
+)
 from tests.support.etcd_operator import write_certificates
 
 WAYS: dict[str, Callable[[str], bytes]] = {
@@ -128,8 +131,8 @@ def join_token() -> str:
 
 
 def certificate_expiry() -> object:
-    settings: Any = SimpleNamespace(tls_cert="server.pem", cluster=None)
-    return days_until_certificates_expire(settings, 0)
+    _in_use = client_context(TlsFiles("server.pem"))
+    return [each for each in check_loaded_certificates() if each.path == "server.pem"]
 
 
 def key_variables(prefix: str) -> dict[str, str]:
