@@ -25,6 +25,17 @@ _SETTINGS = """dn: cn=config
 nsslapd-listenhost: 127.0.0.1
 nsslapd-threadnumber: 2
 """
+_ENTRY_UUID_PLUGIN = """
+dn: cn=entryuuid,cn=plugins,cn=config
+objectclass: top
+objectclass: nsSlapdPlugin
+cn: entryuuid
+nsslapd-pluginpath: libentryuuid-plugin
+nsslapd-plugininitfunc: entryuuid_plugin_init
+nsslapd-plugintype: betxnpreoperation
+nsslapd-pluginenabled: on
+"""
+"""Gives each entry its second ID. The template lacks this plugin."""
 
 
 class Ds389Server(LdapServer):
@@ -52,6 +63,7 @@ class Ds389Server(LdapServer):
         template = "\n".join(
             (_TEMPLATES / f"template-{name}.ldif").read_text() for name in ("dse", "suffix-db")
         )
+        template += _ENTRY_UUID_PLUGIN
         template = re.sub(r"\n\n(?:\n|#.*\n)+", "\n\n", template)  # the server's parser is strict
         config = re.sub(r"%(\w+)%", lambda found: str(values.get(found[1], home)), template)
         (home / "dse.ldif").write_text(config.replace("dn: cn=config\n", _SETTINGS, 1))

@@ -22,6 +22,12 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ds389Server]
         yield server
 
 
+@pytest.fixture(scope="module", autouse=True)
+def recheck_only_on_request(store: StoreProcess) -> None:
+    """Keep the keeper from storing a state that it saw between two changes of the directory."""
+    store.admin("ldap", "set", "sync_interval=1h")
+
+
 def states(store: StoreProcess, name: str) -> list[str]:
     return [each["state"] for each in store.admin("ldap", "users") if each["name"] == name]
 
@@ -46,6 +52,7 @@ def test_a_deletion_revokes_access_and_missing_rights_do_not(
     assert store.admin("ldap", "sync")["unverified"] == 0
     eventually(lambda: outcomes() == ["InvalidAccessKeyId", "ok"], 30)
     directory.manage("delete", group)
+    store.admin("ldap", "sync")
     eventually(lambda: outcomes() == ["InvalidAccessKeyId", "AccessDenied"], 30)
     assert try_sign_in(store.endpoint, "member").status_code == 403
 

@@ -36,7 +36,7 @@ def test_mc_manages_settings_attachments_and_keys(
     ldap("remove", "s")
     assert ldap("list", "s")[0]["enabled"] is False
     settings = [f"{name}={value}" for name, value in directory.settings.items()]
-    assert "certificate verify failed" in mc.run("idp", "ldap", "add", "s", *settings).stdout
+    assert "was rejected: self" in mc.run("idp", "ldap", "add", "s", *settings).stdout
     ca = f"tls_ca={directory.certificate.read_text()}"
     assert "restart" not in mc("idp", "ldap", "add", "s", *settings, ca)
     ldap("update", "s", "sync_interval=5m")
