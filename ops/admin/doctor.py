@@ -9,6 +9,7 @@ import msgspec
 from ops.admin.status import DriveStatus, StatusResponse
 from ops.admin.targets import RuleFormat
 from ops.config.keep_times import DEFAULT_HISTORY_SUGGESTION
+from ops.health.certificate_rules import CERTIFICATE_DAYS_MIN
 from ops.health.inputs import ObservedDatabase
 from ops.health.problems import KINDS, Code
 from ops.health.result import Health, Severity
@@ -24,7 +25,6 @@ FREE_SHARE_MIN: Final = 0.1
 DRIVE_FLUSH_SECONDS_MAX: Final = 0.1
 COMMIT_SECONDS_MAX: Final = 0.05
 ROUND_TRIP_SECONDS_MAX: Final = 0.01
-CERTIFICATE_DAYS_MIN: Final = 21.0
 DESCRIPTORS_MIN: Final = 4096
 CONNECTIONS_SHARE_MAX: Final = 0.8
 LARGE_DATABASE_BYTES: Final = 8 << 30
@@ -87,14 +87,18 @@ class DoctorInputs(msgspec.Struct, frozen=True, kw_only=True):
     round_trips: Mapping[str, float | None] = {}
     """The round-trip time to each node in seconds, or None if the node does not respond."""
     certificates: Mapping[str, float] = {}
-    """The days until each certificate file expires."""
+    """The days until the first loaded certificate of each file expires."""
     regions: Mapping[str, str] = {}
     """The S3 region that each machine's gateway serves."""
     disks: tuple[FilesystemInfo, ...] = ()
     descriptors_max: int = 1 << 20
     is_open_without_tls: bool = False
-    misspelled_policies: tuple[str, ...] = ()
-    """A description of each stored policy that restricts an action which does not exist."""
+    ineffective_policies: tuple[str, ...] = ()
+    """A description of each restriction in a stored policy that has no effect."""
+    doubtful_policies: tuple[str, ...] = ()
+    """A description of each restriction whose effect depends on how clients connect."""
+    ineffective_attachments: tuple[str, ...] = ()
+    """A description of each Deny that is attached to a DN which no LDAP search finds."""
     is_default_keep_undecided: bool = False
     uncertain_rules: tuple[RuleFormat, ...] = ()
     """The notification rules that may have sent another format before an upgrade."""
@@ -133,8 +137,9 @@ def run_checks(inputs: DoctorInputs) -> list[Finding]:
 
 def list_suggestions(inputs: DoctorInputs) -> tuple[Finding, ...]:
     offer = Finding("settings", DEFAULT_HISTORY_SUGGESTION, "default-history.md")
-    formats = tuple(map(_suggest_event_format, inputs.uncertain_rules))
-    return (offer, *formats) if inputs.is_default_keep_undecided else formats
+    advice = tuple(map(_suggest_event_format, inputs.uncertain_rules))
+    advice += tuple(Finding("settings", each, "users.md") for each in inputs.doubtful_policies)
+    return (offer, *advice) if inputs.is_default_keep_undecided else advice
 
 
 def _suggest_event_format(found: RuleFormat) -> Finding:
@@ -262,7 +267,12 @@ def _check_network(inputs: DoctorInputs) -> _Findings:
 
 
 def _check_certificates(inputs: DoctorInputs) -> _Findings:
+    """Yield what health leaves out: short-lived certificates, and those of unknown expiry."""
+    problems = inputs.status.known_health().problems
+    reported = {one.values.get("path") for one in problems if "subject" in one.values}
     for name, days in inputs.certificates.items():
+        if name in reported:
+            continue
         if days < 0:
             yield f"the certificate {name} has expired or cannot be read", "health.md"
         elif days < CERTIFICATE_DAYS_MIN:
@@ -292,8 +302,10 @@ def _check_settings(inputs: DoctorInputs) -> _Findings:
             f"the machines serve different regions; give all of them the same --region: {regions}",
             "health.md",
         )
-    for description in inputs.misspelled_policies:
+    for description in inputs.ineffective_policies:
         yield description, "users.md"
+    for description in inputs.ineffective_attachments:
+        yield description, "ldap.md"
     if inputs.is_open_without_tls:
         yield (
             "other machines are served without TLS: use --tls-cert, or a proxy",

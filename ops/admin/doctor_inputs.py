@@ -7,21 +7,23 @@ import time
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from cryptography import x509
-
-from gateway.metadata.identities.misspelled_policies import find_misspelled_policies
+from gateway.ldap.administration import LdapAdministration
+from gateway.ldap.directory import Directory
+from gateway.ldap.errors import DirectoryError
 from gateway.metadata.records import RecordError
 from gateway.metadata.store import Metadata
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.doctor import DoctorInputs, FilesystemInfo
+from ops.admin.ldap import find_ineffective_attachments
+from ops.admin.policy_checks import PolicyFindings, check_stored_policies
 from ops.admin.status import status_response
 from ops.admin.targets import find_uncertain_rules
 from ops.config.process_settings import ProcessSettings
+from ops.health.inputs import HealthInputs
 from ops.runtime.mounts import read_mounts
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.runtime.clock import SystemClock
 from placement.runtime.system_calls import is_clock_synchronized
-from placement.runtime.user_files import read_pem_file
 from storage_node.interface import NodeInterface
 
 NODE_TIMEOUT_SECONDS: Final = 3.0
@@ -43,6 +45,10 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
         for name, one in timings.items()
         if one and one.clock_offset is not None
     }
+    policies = PolicyFindings([], [])
+    if responds:
+        ends_all_tls = settings.tls_cert and not settings.trusted_proxies
+        policies = await check_stored_policies(metadata, may_lack_tls_version=not ends_all_tls)
     return DoctorInputs(
         status=status_response(status),
         database=status.inputs.database,
@@ -56,10 +62,12 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
         commits=own.commits if own else 0,
         commit_seconds=own.seconds if own else 0.0,
         round_trips={name: one.round_trip if one else None for name, one in timings.items()},
-        certificates=days_until_certificates_expire(settings, _now_seconds()),
+        certificates=days_until_certificates_expire(status.inputs),
         regions=await backend.deployment.regions() if responds else {},
         is_default_keep_undecided=metadata.quotas.settings.default_keep_seconds is None,
-        misspelled_policies=tuple(await _find_misspelled_policies(metadata)) if responds else (),
+        ineffective_policies=tuple(policies.certain),
+        doubtful_policies=tuple(policies.possible),
+        ineffective_attachments=tuple(await _check_attachments(metadata)) if responds else (),
         uncertain_rules=tuple(await find_uncertain_rules(metadata)) if responds else (),
         disks=tuple(_measure_filesystems(settings)),
         descriptors_max=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
@@ -72,15 +80,11 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
     )
 
 
-async def _find_misspelled_policies(metadata: Metadata) -> list[str]:
-    """Describe the policies of all accounts that restrict an action which does not exist."""
-    found = []
+async def _check_attachments(metadata: Metadata) -> list[str]:
     try:
-        for account in await metadata.accounts.list():
-            found += await find_misspelled_policies(metadata.identities, account.account_id)
-    except (MetastoreUnavailable, RecordError, ValueError) as error:
-        found.append(f"the policies cannot be checked: {error}")
-    return found
+        return await find_ineffective_attachments(LdapAdministration(metadata, Directory()))
+    except (DirectoryError, MetastoreUnavailable, RecordError) as error:
+        return [f"the LDAP attachments cannot be checked: {error}"]
 
 
 class _NodeTiming(NamedTuple):
@@ -108,22 +112,15 @@ def _now_seconds() -> float:
     return SystemClock().now_ns() / 1e9
 
 
-def days_until_certificates_expire(
-    settings: ProcessSettings, now_seconds: float
-) -> dict[str, float]:
-    """Return the days until each of this process's certificates expires, or -1 if unreadable."""
-    files = [settings.tls_cert]
-    if settings.cluster is not None:
-        files += [settings.cluster.etcd_cert, settings.cluster.etcd_ca, settings.cluster.node_ca]
-    days = {}
-    for file in filter(None, files):
-        try:
-            certificates = x509.load_pem_x509_certificates(read_pem_file(file))
-        except ValueError:
-            days[file] = -1.0
-            continue
-        ends = min(one.not_valid_after_utc.timestamp() for one in certificates)
-        days[file] = (ends - now_seconds) / 86400
+def days_until_certificates_expire(inputs: HealthInputs) -> dict[str, float]:
+    """Return for each file the days until a certificate loaded from it expires, or -1 if unknown."""
+    days: dict[str, float] = {}
+    for files in inputs.certificates.values():
+        for file in files:
+            left = -1.0
+            if not file.has_unknown_expiry:
+                left = (file.certificates[0].expires_seconds - inputs.now_seconds) / 86400
+            days[file.path] = min(left, days.get(file.path, left))
     return days
 
 

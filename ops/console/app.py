@@ -62,6 +62,7 @@ from ops.text.language import (
     texts_for_scripts,
     translate,
 )
+from ops.text.policies import list_policy_warnings
 from ops.text.units import size_text
 from placement.runtime.clock import Clock
 
@@ -125,6 +126,7 @@ class Console:
             "static": self._files.address,
             "today": lambda: date_in_days(clock),
             "file_type": file_type,
+            "list_policy_warnings": list_policy_warnings,
             "connection_snippets": connection_snippets,
         }
         self._templates.tests["error"] = lambda part: isinstance(part, ConsoleError)

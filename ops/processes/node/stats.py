@@ -17,6 +17,7 @@ from ops.store.empty_directories import EmptyDirectoryFinder
 from placement.key_chain import KeyChain
 from placement.rpc.server import Request, RpcServer
 from placement.runtime.clock import Clock
+from placement.runtime.tls import check_loaded_certificates
 from storage_node.node import Node
 from storage_node.rpc import wire
 
@@ -62,6 +63,7 @@ def build_stats_handler(
             "key_id": key_chain.newest_id,
             "clients_without_key": [name for name, one in clients if one.lacks_key],
             "empty_directories": msgspec.to_builtins(empty),
+            "certificates": msgspec.to_builtins(check_loaded_certificates()),
             "traffic": msgspec.to_builtins(traffic),
         }
         request.reply(wire.encode({**stats, **details}))
