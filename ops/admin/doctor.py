@@ -93,6 +93,7 @@ class DoctorInputs(msgspec.Struct, frozen=True, kw_only=True):
     disks: tuple[FilesystemInfo, ...] = ()
     descriptors_max: int = 1 << 20
     is_open_without_tls: bool = False
+    has_two_root_keys: bool = False
     ineffective_policies: tuple[str, ...] = ()
     """A description of each restriction in a stored policy that has no effect."""
     doubtful_policies: tuple[str, ...] = ()
@@ -306,6 +307,11 @@ def _check_settings(inputs: DoctorInputs) -> _Findings:
         yield description, "users.md"
     for description in inputs.ineffective_attachments:
         yield description, "ldap.md"
+    if inputs.has_two_root_keys:
+        yield (
+            "root's old keys work until `ostraka admin secrets rotate-root-keys --finish`",
+            "secrets.md",
+        )
     if inputs.is_open_without_tls:
         yield (
             "other machines are served without TLS: use --tls-cert, or a proxy",

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from gateway.ldap.administration import LdapAdministration
 from gateway.ldap.directory import Directory
 from gateway.ldap.errors import DirectoryError
+from gateway.metadata.keys import ROOT_ACCOUNT_ID
 from gateway.metadata.records import RecordError
 from gateway.metadata.store import Metadata
 from ops.admin.backend.backend import AdminBackend
@@ -65,6 +66,7 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
         certificates=days_until_certificates_expire(status.inputs),
         regions=await backend.deployment.regions() if responds else {},
         is_default_keep_undecided=metadata.quotas.settings.default_keep_seconds is None,
+        has_two_root_keys=responds and await _has_two_root_keys(metadata),
         ineffective_policies=tuple(policies.certain),
         doubtful_policies=tuple(policies.possible),
         ineffective_attachments=tuple(await _check_attachments(metadata)) if responds else (),
@@ -78,6 +80,14 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
             and not settings.trusted_proxies
         ),
     )
+
+
+async def _has_two_root_keys(metadata: Metadata) -> bool:
+    try:
+        root = await metadata.accounts.account(ROOT_ACCOUNT_ID)
+    except (MetastoreUnavailable, RecordError):
+        return False  # the check of the policies reports it
+    return root is not None and len(root.access_keys) > 1
 
 
 async def _check_attachments(metadata: Metadata) -> list[str]:

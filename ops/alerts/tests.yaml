@@ -860,3 +860,16 @@ tests:
               summary: 's: a changed certificate or key cannot be loaded'
               runbook_url: ops/runbooks/OstrakaCertificateReloadFails.md
       - {eval_time: 20m, alertname: OstrakaCertificateReloadFails}
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="rotation_unfinished",severity="warning"}', values: '0x5 1x20 0x10'}
+    alert_rule_test:
+      - {eval_time: 19m, alertname: OstrakaRotationUnfinished}
+      - eval_time: 23m
+        alertname: OstrakaRotationUnfinished
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'warning'}
+            exp_annotations:
+              summary: 's: a rotation of keys or a lock-out has not finished'
+              runbook_url: ops/runbooks/OstrakaRotationUnfinished.md
+      - {eval_time: 30m, alertname: OstrakaRotationUnfinished}

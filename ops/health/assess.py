@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from ops.health.certificate_rules import certificate_problems
+from ops.health.certificate_rules import certificate_problems, rotation_problems
 from ops.health.class_rules import assess_drive_classes, drive_class_problems
 from ops.health.data_rules import (
     keeper_problems,
@@ -57,6 +57,7 @@ def assess_health(inputs: HealthInputs) -> Health:
         *clock_problems(inputs.clock_offsets),
         *clock_jump_problems(inputs.store_time),
         *ldap_problems(inputs.keeper.ldap),
+        *rotation_problems(inputs),
         *certificate_problems(inputs),
         *version_problems(inputs),
     ]

@@ -1,4 +1,4 @@
-"""Rules about the certificates that the store's processes have loaded."""
+"""Rules about the certificates that the store's processes have loaded, and about rotations."""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -13,6 +13,11 @@ from placement.runtime.certificates import LoadedCertificate
 CERTIFICATE_DAYS_MIN: Final = 21.0
 _LIFETIME_SHARE_MIN: Final = 0.25
 """Short-lived certificates are usually renewed when a third of their lifetime is left."""
+
+
+def rotation_problems(inputs: HealthInputs) -> Iterator[Problem]:
+    if inputs.unfinished_rotation:
+        yield problem(Code.ROTATION_UNFINISHED, command=inputs.unfinished_rotation)
 
 
 def certificate_problems(inputs: HealthInputs) -> Iterator[Problem]:

@@ -191,6 +191,8 @@ class HealthInputs:
     """The seconds by which each machine's clock, including ours, is ahead of ours."""
     certificates: Mapping[str, Sequence[LoadedFile]] = field(default_factory=dict)
     """The certificate files that each service has loaded."""
+    unfinished_rotation: str = ""
+    """The command of `ostraka admin secrets` that is running or was interrupted."""
     store_time: StoreTime | None = None
     versions: Mapping[str, str] = field(default_factory=dict)
     """The Ostraka build that each process runs."""

@@ -90,6 +90,7 @@ class Code(StrEnum):
     CLOCK_UNCONFIRMED = auto()
     CLOCK_RETURNED = auto()
     HISTORY_IN_FUTURE = auto()
+    ROTATION_UNFINISHED = auto()
     CERTIFICATE_EXPIRED = auto()
     CERTIFICATE_RELOAD_FAILED = auto()
     CERTIFICATE_EXPIRING = auto()
@@ -251,6 +252,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.CLOCK_UNCONFIRMED: _CLOCK_JUMP,
     Code.CLOCK_RETURNED: ProblemKind(_INFO, _NONE, "clocks", "time.md"),
     Code.HISTORY_IN_FUTURE: _CLOCK_JUMP,
+    Code.ROTATION_UNFINISHED: _EXPIRY._replace(runbook="OstrakaRotationUnfinished"),
     Code.CERTIFICATE_EXPIRED: _EXPIRY._replace(severity=_CRITICAL),
     Code.CERTIFICATE_RELOAD_FAILED: _EXPIRY._replace(runbook="OstrakaCertificateReloadFails"),
     Code.CERTIFICATE_EXPIRING: _EXPIRY,

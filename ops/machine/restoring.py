@@ -27,6 +27,7 @@ from ops.store.metadata_age import hold_deletion
 from placement.errors import MetastoreUnavailable
 from placement.membership.location import MovePhase, read_location
 from placement.membership.records import MACHINES
+from placement.membership.rotation import CA_ROTATION
 from placement.metastore.interface import DeleteRange, Txn, prefix_end
 from placement.metastore.postgres.ownership import DatabaseInUse, require_no_other_writer
 from placement.runtime.clock import SystemClock, SystemRandomness
@@ -175,6 +176,8 @@ async def _reset_machine_records(directory: MachineDirectory) -> bool:
             )
             try:
                 await metastore.txn(Txn((), (DeleteRange(MACHINES, prefix_end(MACHINES)),)))
+                # The other machines may have the CA of an unfinished rotation.
+                await metastore.txn(Txn((), (DeleteRange(CA_ROTATION),)))
                 if (await read_location(metastore)).phase is MovePhase.MOVED:
                     return False
                 await hold_deletion(metastore)

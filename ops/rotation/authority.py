@@ -56,7 +56,6 @@ async def advance_ca_rotation(context: RotationContext, cluster_key: bytes) -> b
                 sealed_key=sealing_key.seal(ca_key, CA_ROTATION, clients.randomness),
                 key_id=key_id(cluster_key),
                 phase=CaPhase.TRUST_BOTH,
-                started_ms=clients.clock.now_ms(),
             )
         )
         return False

@@ -109,8 +109,6 @@ async def _begin(
         is_leaked=is_leaked or (unfinished is not None and unfinished.is_leaked),
         locked_out=locked_out,
     )
-    if locked_out:  # the old key stops working before the others have the new one
-        rotation = switch_to_newest_key(rotation, rotation.started_ms)
 
     async def record_start() -> bool:
         if (await read_rotations(clients.membership)).key != rotation:
@@ -142,7 +140,6 @@ class _KeyRotationSteps:
         self._clients = context.clients
         self._cluster_key = cluster_key
         self._sealing_key = SealingKey(cluster_key)
-        self._has_new_ca = False
 
     async def advance(self) -> bool:
         """Do the next step, and return whether the rotation has finished. Raises NotYet."""
@@ -154,10 +151,11 @@ class _KeyRotationSteps:
         if rotation.phase is KeyPhase.FINISHED:
             return True
         work = {
-            KeyPhase.DISTRIBUTE: self._distribute,
+            KeyPhase.DISTRIBUTE: self._switch_at_once if rotation.locked_out else self._distribute,
             KeyPhase.REVOKE: self._revoke,
             KeyPhase.RESEAL: self._reseal,
             KeyPhase.REPLACE_CA: self._replace_ca,
+            KeyPhase.REMOVE_DRIVES: self._remove_drives,
         }
         if (changed := await work[rotation.phase](rotation)) != rotation:
             await self._context.write_record(KEY_ROTATION, rotations.key_revision, changed)
@@ -172,6 +170,14 @@ class _KeyRotationSteps:
             raise NotYet(*missing)
         await self._update_key_check()
         context.report("all processes have the new key")
+        return switch_to_newest_key(rotation, self._clients.clock.machine_ms())
+
+    async def _switch_at_once(self, rotation: KeyRotation) -> KeyRotation:
+        """Wait for no machine but this one, without whose key the command could not continue."""
+        assert self._context.machine is not None
+        missing = await deliver_cluster_key(self._context, self._cluster_key)
+        if read_cluster_key(self._context.machine.cluster_key) != self._cluster_key:
+            raise NotYet(*missing)
         return switch_to_newest_key(rotation, self._clients.clock.machine_ms())
 
     async def _revoke(self, rotation: KeyRotation) -> KeyRotation:
@@ -206,14 +212,17 @@ class _KeyRotationSteps:
     async def _replace_ca(self, rotation: KeyRotation) -> KeyRotation:
         context = self._context
         await remove_machines(context, rotation.locked_out)
-        if not self._has_new_ca:
-            if missing := await deliver_cluster_key(context, self._cluster_key):
-                raise NotYet(
-                    *missing,
-                    "so etcd still accepts the old certificates. Start what is off, or lock it out too",
-                )
-            self._has_new_ca = await advance_ca_rotation(context, self._cluster_key)
-            return rotation
+        if missing := await deliver_cluster_key(context, self._cluster_key):
+            raise NotYet(
+                *missing,
+                "so etcd still accepts the old certificates. Start what is off, or lock it out too",
+            )
+        is_done = await advance_ca_rotation(context, self._cluster_key)
+        return replace(rotation, phase=KeyPhase.REMOVE_DRIVES) if is_done else rotation
+
+    async def _remove_drives(self, rotation: KeyRotation) -> KeyRotation:
+        context = self._context
+        await remove_machines(context, rotation.locked_out)  # now they cannot register again
         await self._update_key_check()
         await declare_drives_lost(context, rotation.locked_out)
         return replace(rotation, phase=KeyPhase.FINISHED)

@@ -10,7 +10,6 @@ from ops.store.key_file import reread_cluster_key
 from ops.store.metadata_wait import wait_for_metadata
 from placement.errors import MetastoreUnavailable
 from placement.key_chain import KeyChain, KeyUse, key_id
-from placement.membership.records import MembershipError
 from placement.membership.rotation import KEY_ROTATION, read_rotations
 from placement.metastore.interface import Metastore
 from placement.runtime.clock import SystemClock, SystemRandomness
@@ -45,11 +44,7 @@ class KeyFollower:
 
     async def load(self) -> None:
         """Apply the current record. Raises MetastoreUnavailable."""
-        try:
-            rotation = (await read_rotations(self._membership)).key
-        except MembershipError as error:
-            _log.error("only the newest cluster key is accepted: %s", error)
-            rotation = None
+        rotation = (await read_rotations(self._membership)).key
         self._use = None if rotation is None else rotation.use
         self._apply()
 

@@ -1,16 +1,19 @@
 """The records of the last rotation of the cluster key, and of an unfinished rotation of the CA."""
 
+import logging
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
 from placement.key_chain import KeyUse
-from placement.membership.records import ROTATIONS, MembershipRecord, decode
-from placement.metastore.interface import Metastore
+from placement.membership.records import ROTATIONS, MembershipError, MembershipRecord, decode
+from placement.metastore.interface import KeyValue, Metastore
 
 KEY_ROTATION: Final = ROTATIONS + b"key"
 CA_ROTATION: Final = ROTATIONS + b"ca"
+_Record = TypeVar("_Record", bound=MembershipRecord)
+_log = logging.getLogger("ostraka.membership")
 
 
 class KeyPhase(IntEnum):
@@ -21,7 +24,8 @@ class KeyPhase(IntEnum):
     """Replace the credentials that a leaked key reveals."""
     RESEAL = 3
     REPLACE_CA = 4
-    FINISHED = 5
+    REMOVE_DRIVES = 5
+    FINISHED = 6
 
 
 class KeyRotation(MembershipRecord, frozen=True, kw_only=True):
@@ -48,7 +52,6 @@ class CaRotation(MembershipRecord, frozen=True, kw_only=True):
     sealed_key: bytes
     key_id: str
     phase: CaPhase
-    started_ms: int
 
 
 class Rotations(NamedTuple):
@@ -64,6 +67,13 @@ class Rotations(NamedTuple):
         return self.key if self.key and self.key.phase is not KeyPhase.FINISHED else None
 
     @property
+    def unfinished_command(self) -> str:
+        """The command of `ostraka admin secrets` that has yet to finish, or ""."""
+        if self.unfinished_key:
+            return "lock-out" if self.locked_out else "rotate-cluster-key"
+        return "rotate-ca" if self.ca else ""
+
+    @property
     def locked_out(self) -> dict[str, str]:
         """The machines of an unfinished lock-out. Afterwards their names are free again."""
         return self.unfinished_key.locked_out if self.unfinished_key else {}
@@ -72,8 +82,17 @@ class Rotations(NamedTuple):
 async def read_rotations(membership: Metastore) -> Rotations:
     key, ca = await membership.get_many([KEY_ROTATION, CA_ROTATION])
     return Rotations(
-        decode(KeyRotation, key.value) if key else None,
-        decode(CaRotation, ca.value) if ca else None,
+        _decode_or_ignore(KeyRotation, key),
+        _decode_or_ignore(CaRotation, ca),
         key.mod_revision if key else 0,
         ca.mod_revision if ca else 0,
     )
+
+
+def _decode_or_ignore(kind: type[_Record], found: KeyValue | None) -> _Record | None:
+    """Treat a damaged record as missing, so that only the newest key is accepted."""
+    try:
+        return None if found is None else decode(kind, found.value)
+    except MembershipError as error:
+        _log.error("the record of a rotation is ignored until the next one replaces it: %s", error)
+        return None

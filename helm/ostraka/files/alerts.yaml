@@ -241,6 +241,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: a changed certificate or key cannot be loaded"
           runbook_url: ops/runbooks/OstrakaCertificateReloadFails.md
+      - alert: OstrakaRotationUnfinished
+        expr: max by (job) (ostraka_health_problems{problem="rotation_unfinished"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a rotation of keys or a lock-out has not finished"
+          runbook_url: ops/runbooks/OstrakaRotationUnfinished.md
       - alert: OstrakaLdapSyncFails
         expr: max by (job) (ostraka_health_problems{problem=~"ldap_unavailable|ldap_users_unverified|ldap_removals_held"}) > 0
         for: 5m

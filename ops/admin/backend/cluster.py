@@ -40,6 +40,7 @@ from placement.membership.conflicts import NameConflict, read_name_conflicts
 from placement.membership.machines import read_member_machines
 from placement.membership.movable_records import EtcdOrPostgresMetastore
 from placement.membership.records import CLUSTER, MachineRecord, read_machines
+from placement.membership.rotation import read_rotations
 from placement.metastore.etcd.store import EtcdMetastore
 from placement.metastore.interface import Range
 from placement.runtime.certificates import LoadedFile
@@ -55,6 +56,7 @@ class _PublishedStatus(NamedTuple):
     name_conflicts: Sequence[NameConflict] = ()
     member_machines: Mapping[str, str] | None = None
     certificates: Mapping[str, Sequence[LoadedFile]] = {}
+    unfinished_rotation: str = ""
 
 
 class ClusterDeployment:
@@ -101,7 +103,7 @@ class ClusterDeployment:
             self._surveyor.survey(),
         )
         published = records or _PublishedStatus(JobStatuses(), {})
-        jobs, last_seen, machines, name_conflicts, member_machines, certificates = published
+        jobs, last_seen, machines, name_conflicts, member_machines, certificates, _ = published
         has_skipped_drives = True
         keeper, etcd_responds = keeper_findings_of(jobs), records is not None
         if etcd_responds and database.responds:
@@ -144,6 +146,7 @@ class ClusterDeployment:
             unused_drives=len(member.view.drives.keys() - placed),
             clock_offsets=survey.clock_offsets,
             certificates={**certificates, **survey.certificates},
+            unfinished_rotation=published.unfinished_rotation,
             versions=survey.versions,
             lacks_gateway=survey.lacks_gateway,
             traffic=survey.traffic,
@@ -219,6 +222,7 @@ class ClusterDeployment:
                 await read_name_conflicts(membership),
                 await read_member_machines(membership),
                 await read_certificate_reports(membership),
+                (await read_rotations(membership)).unfinished_command,
             )
         except MetastoreUnavailable:
             return None

@@ -28,6 +28,7 @@ from ops.store.empty_directories import EmptyDirectoryFinder
 from ops.store.metadata_room import read_storage_process_usage
 from placement.cluster_map import DriveState
 from placement.errors import MetastoreUnavailable, PeerUnavailable
+from placement.membership.rotation import read_rotations
 from placement.metastore.sqlite.damage import REPLACED_SUFFIX
 from storage_node.interface import DriveReport
 
@@ -71,6 +72,7 @@ class ServeDeployment:
             # filesystem, an empty directory in its place would look like a failed mount.
             await self._jobs.last_seen.poll()
             last_seen = await self._jobs.last_seen.last_seen_states()
+            rotations = await read_rotations(self._clients.membership)
             is_draining = any(
                 drive.state is DriveState.DRAINING for drive in self._clients.topology.map.drives
             )
@@ -95,6 +97,7 @@ class ServeDeployment:
                 ),
             ),
             reports=reports,
+            unfinished_rotation=rotations.unfinished_command,
             keeper=replace(keeper, repairs_pending=max(keeper.repairs_pending, int(has_marks))),
             last_seen=last_known_drive_states(last_seen, is_current=True),
             empty_directories=describe_empty_drive_directories(empty, last_seen),

@@ -8,6 +8,7 @@ import pytest
 
 from ops.rebuild.targets import connect_store
 from tests.support.cluster_clients import BUCKET, Clients, check_all, put_all_sizes
+from tests.support.ldap_store import problem_codes
 from tests.support.rotations import (
     client_at,
     find_secrets_opened_by,
@@ -102,9 +103,10 @@ def test_rotation_after_a_leak_survives_a_kill_in_each_phase(tmp_path):
         )
         for _ in iter_interruptions(store.directory, *words):
             kills += 1
+            assert "rotation_unfinished" in problem_codes(store)
             digests |= put_all_sizes(store.client(), str(kills))
             crash(store)
-        assert kills == 3
+        assert (kills, "rotation_unfinished" in problem_codes(store)) == (3, False)
         store.kill()
         shutil.rmtree(store.directory / "metadata")
         (store.directory / "cluster.key").unlink()
@@ -127,6 +129,7 @@ def test_retired_root_keys_do_not_return_with_an_old_configuration(tmp_path):
         crash(store)
         assert run_secrets(tmp_path, "rotate-root-keys").stdout == printed
         assert [is_accepted(store.endpoint, keys) for keys in (old, new)] == [True, True]
+        assert "--finish" in store.run_admin("doctor").output
         run_secrets(tmp_path, "rotate-root-keys", "--finish")
         eventually(lambda: not is_accepted(store.endpoint, old), 5)
         crash(store)

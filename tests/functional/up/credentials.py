@@ -79,6 +79,7 @@ class CredentialSet:
         allow = {"PolicyName": "all", "PolicyDocument": policy("Allow", "*")}
         iam.create_user(UserName=name)
         iam.put_user_policy(UserName=name, **allow)
+        AdminApi(here.url, *self.root).set_policies(name, "readwrite")
         self.grant = here.admin("administrator", "add", "--user", self._create_user("-admin"))["id"]
         self.key, admin_key = (
             credentials_in(iam.create_access_key(UserName=user)["AccessKey"])

@@ -57,6 +57,7 @@ def test_rotation_names_a_machine_that_is_off(cluster, machines, tmp_path):
     words = "rotate-cluster-key", "--export", tmp_path / "new.key"
     third.kill()
     assert "machine m3" in run_secrets(first.state, *words, "--wait", "1s", status=1).output
+    assert "rotation_unfinished" in str(cluster.objects.oracle(first).check(seconds=120))
     cluster.objects.read_all(first)
     third.up().await_output("ready http://")
     cluster.objects.check(machines)
@@ -98,8 +99,8 @@ def rotate_root_keys(given):
     run_secrets(given.here.state, "rotate-root-keys", "--finish")
 
 
-KEY = "key url cookie session service-account"
-REVOKED_KEY = f"{KEY} minio-session role-session chained-session"
+KEY = "key url cookie session service-account minio-session"
+REVOKED_KEY = f"{KEY} role-session chained-session"
 ROOT = "root root-admin root-session"
 CLUSTER_KEY = "machine-key join-token admin-session"
 LEAK = f"{CLUSTER_KEY} {ROOT} admin-key session minio-session role-session chained-session openid-session ldap-session"
@@ -113,7 +114,7 @@ REVOCATIONS = {
         lambda given: AdminApi(given.here.url, *given.root)(
             "DELETE", "remove-user", accessKey=given.name
         ),
-        f"{KEY} minio-session",
+        KEY,
     ),
     "delete-role": (delete_role, "role-session chained-session openid-session"),
     "delete-directory-user": (delete_directory_user, "ldap-session admin-session"),

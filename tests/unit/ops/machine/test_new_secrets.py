@@ -47,7 +47,6 @@ async def etcd_with_rotations(cluster_key, ca_key) -> Any:
         sealed_key=b"",
         key_id="",
         phase=CaPhase.REISSUE,
-        started_ms=0,
     )
     await etcd.txn(Txn((), (Put(KEY_ROTATION, encode(key)), Put(CA_ROTATION, encode(ca)))))
     return etcd
