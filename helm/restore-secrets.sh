@@ -42,8 +42,8 @@ key_secret=$(kube get pod "$pod" --output='jsonpath={.spec.volumes[?(@.name=="cl
 root_secret=$(kube get pod "$pod" \
     --output='jsonpath={.spec.containers[0].env[?(@.name=="OSTRAKA_ROOT_ACCESS_KEY")].valueFrom.secretKeyRef.name}')
 
-access_key=$(read_pod "root's access key" 'printf %s "$OSTRAKA_ROOT_ACCESS_KEY"')
-secret_key=$(read_pod "root's secret key" 'printf %s "$OSTRAKA_ROOT_SECRET_KEY"')
+access_key=$(read_pod "root's access key" '(cat "$POD_ROTATED_SECRETS/access-key" 2>/dev/null || printf %s "$OSTRAKA_ROOT_ACCESS_KEY")')
+secret_key=$(read_pod "root's secret key" '(cat "$POD_ROTATED_SECRETS/secret-key" 2>/dev/null || printf %s "$OSTRAKA_ROOT_SECRET_KEY")')
 cluster_key=$(read_pod "the cluster key" 'cat /etc/ostraka/key/cluster.key')
 saved_key=$(kube get secret "$key_secret" --ignore-not-found --output='jsonpath={.data.cluster\.key}')
 [ "${saved_key:-$cluster_key}" = "$cluster_key" ] ||

@@ -55,8 +55,8 @@ auditLog: ""
 rootCredentials:
   # Secret with root's `access-key` (3 to 128 letters, digits, _+.@-) and `secret-key` (8 to 128
   # printable characters). If empty, a job generates random credentials once, and no upgrade or
-  # sync changes them. In mode `cluster`, editing the secret later does not change root's credentials
-  # (see `ops/docs/kubernetes.md`).
+  # sync changes them. In mode `cluster` or after a rotation, editing the secret does not change root's
+  # credentials (see `ops/docs/kubernetes.md`).
   existingSecret: ""
 
 clusterKey:

@@ -12,6 +12,7 @@ from ops.config.environment import (
     ROOT_ACCESS_KEY_FILE,
     ROOT_SECRET_KEY,
     ROOT_SECRET_KEY_FILE,
+    ROTATED_SECRETS,
     SOURCE_ACCESS_KEY,
     SOURCE_ACCESS_KEY_FILE,
     SOURCE_SECRET_KEY,
@@ -65,6 +66,11 @@ def credentials_from_environment(environ: Mapping[str, str]) -> Credentials | No
             f"{ROOT_ACCESS_KEY} and {ROOT_SECRET_KEY} must be set together, each directly or"
             " through its _FILE variable"
         )
+    if (rotated := environ.get(ROTATED_SECRETS)) and Path(rotated, "access-key").exists():
+        # Kubernetes replaces both files by switching one link, so resolve it only once.
+        directory = Path(rotated, "access-key").resolve().parent
+        access_key = read_named_secret(directory / "access-key", ROTATED_SECRETS)
+        secret_key = read_named_secret(directory / "secret-key", ROTATED_SECRETS)
     return validate_credentials(access_key, secret_key)
 
 

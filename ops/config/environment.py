@@ -16,6 +16,8 @@ CANARY_SECONDS = "OSTRAKA_CANARY_SECONDS"
 """The interval between the canary's test requests, in seconds. 0 turns the canary off."""
 ADDRESSES = "POD_ADDRESSES"
 """The IP addresses of the pod. The name has no prefix, so that earlier releases do not reject it."""
+ROTATED_SECRETS = "POD_ROTATED_SECRETS"
+"""The directory in which the chart mounts the successors of root's keys and of the cluster key."""
 ROOT_ACCESS_KEY = "OSTRAKA_ROOT_ACCESS_KEY"
 ROOT_SECRET_KEY = "OSTRAKA_ROOT_SECRET_KEY"  # noqa: S105 - the variable's name
 ROOT_ACCESS_KEY_FILE = "OSTRAKA_ROOT_ACCESS_KEY_FILE"

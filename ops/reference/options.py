@@ -18,6 +18,7 @@ from ops.config.environment import (
     ROOT_ACCESS_KEY_FILE,
     ROOT_SECRET_KEY,
     ROOT_SECRET_KEY_FILE,
+    ROTATED_SECRETS,
     SCRUB_PASS_SECONDS,
     SNAPSHOT_SECONDS,
     SOURCE_ACCESS_KEY,
@@ -58,6 +59,10 @@ def describe_environment_variables() -> dict[str, str]:
         HUNG_SECONDS: "Seconds after which a supervisor restarts a hung process (5 to"
         " 3600; default 30). Storage processes and nodes get twice as long.",
     }
+    descriptions[ROTATED_SECRETS] = (
+        "Directory in which the Helm chart mounts rotated keys. They take precedence over root's keys "
+        "and the cluster key that other variables give."
+    )
     descriptions[ADDRESSES] = (
         "IP addresses of the Kubernetes pod, separated by commas. If one is an IPv6 address, ports "
         "on 0.0.0.0 also accept IPv6."

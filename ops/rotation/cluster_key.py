@@ -46,6 +46,7 @@ async def rotate_cluster_key(
     *,
     is_leaked: bool = False,
     machines: Collection[str] = (),
+    export_only: bool = False,
 ) -> KeyRotation:
     """Rotate to a new key, which is first written to `export`. Raises OperationFailed and OSError.
 
@@ -65,6 +66,8 @@ async def rotate_cluster_key(
         raise OperationFailed(
             f"{export} exists, but does not belong to this rotation: name a new file"
         )
+    if export_only:
+        return rotation
     if rotation.phase is KeyPhase.FINISHED:
         context.report(
             f"the rotation to {export} had finished already. For another one, name a new file"

@@ -1,8 +1,10 @@
 """Reads the file with the cluster key."""
 
+import os
 from contextlib import suppress
 from pathlib import Path
 
+from ops.config.environment import CLUSTER_KEY_FILE, ROTATED_SECRETS
 from placement.key_chain import (
     CHAIN_PREFIX,
     KEY_SIZE_BYTES,
@@ -15,7 +17,19 @@ from placement.runtime.user_text import TextError, decode_text
 
 
 def read_cluster_key(path: Path) -> bytes:
-    """Return the cluster key in a file, even if an editor has saved it. Raises UserFileError."""
+    """Return the cluster key in a file, even if an editor has saved it. Raises UserFileError.
+
+    For the key file of a pod, return its successor if the chart has mounted one.
+    """
+    key, rotated = _read_key(path), os.environ.get(ROTATED_SECRETS)
+    if rotated and str(path) == os.environ.get(CLUSTER_KEY_FILE):
+        file = Path(rotated, "cluster.key")
+        if file.exists() and includes_key(successor := _read_key(file), key):
+            return successor
+    return key
+
+
+def _read_key(path: Path) -> bytes:
     line = b""
     with suppress(TextError):  # a store's first key is binary
         line = "".join(decode_text(read_binary_file(path)).split()).encode() + b"\n"

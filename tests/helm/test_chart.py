@@ -197,7 +197,7 @@ def test_mounts_have_volumes_and_secrets_exist(rendered: dict[str, Any]) -> None
                 if "secret" in volume:
                     assert volume["secret"]["secretName"] in made | given, (name, volume)
                 for source in volume.get("projected", {}).get("sources", []):
-                    if "secret" in source:
+                    if "secret" in source and not source["secret"].get("optional"):
                         assert source["secret"]["name"] in made | given, (name, source)
 
 

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from placement.key_chain import encode_keys
 from storage_node.formats.identity import IDENTITY_NAME
 from tests.helm.generate import CHART
 from tests.support.etcd_operator import write_certificates
@@ -228,9 +229,10 @@ def test_added_pod_does_not_replace_a_deleted_secret_with_an_empty_one(api):
     assert api.secrets == {}
 
 
-def test_single_store_keeps_its_key(api):
+@pytest.mark.parametrize("count", [1, 2])
+def test_single_store_keeps_its_key(api, count):
     api.secrets = secret("key")
-    (api.volume(0) / "cluster.key").write_bytes(key := os.urandom(32))
+    (api.volume(0) / "cluster.key").write_bytes(key := encode_keys([os.urandom(32)] * count))
     succeeds(api.start_pod(0, 1, IMMUTABLE="true"))
     assert api.key_of(0) == api.values("key")["cluster.key"] == key
     assert api.secrets["key"]["immutable"] is True

@@ -38,8 +38,8 @@ def prometheus_config(monitors: Sequence[Resource]) -> Resource:
 def manifests(
     release: Release, ostraka: Image, prometheus: Image, monitors: Sequence[Resource]
 ) -> Resource:
-    def root_key(variable: str, key: str) -> Resource:
-        secret = {"name": f"{FULL_NAME}-root", "key": key}
+    def load_key(variable: str, key: str) -> Resource:
+        secret = {"name": release.load_secret, "key": key}
         return {"name": variable, "valueFrom": {"secretKeyRef": secret}}
 
     def container(name: str, image: Image, port: int, **fields: object) -> Resource:
@@ -65,8 +65,8 @@ def manifests(
     environment = [
         {"name": "S3_ENDPOINT", "value": endpoint},
         {"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
-        root_key("ACCESS_KEY", "access-key"),
-        root_key("SECRET_KEY", "secret-key"),
+        load_key("ACCESS_KEY", "access-key"),
+        load_key("SECRET_KEY", "secret-key"),
     ]
     if release.scheme == "https":
         secret = release.api.request(f"{release.path('secrets')}/{FULL_NAME}-tls")

@@ -106,6 +106,8 @@ class Release:
         self.secret_watch = SecretWatch(self.api, self.path("secrets"))
         self.scheme = "http"
         """The scheme of the S3 port, and of the admin ports of gateways."""
+        self.load_secret = f"{FULL_NAME}-root"
+        """The secret with the keys that sign the load's requests."""
 
     @property
     def front(self) -> str:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from secrets import token_hex
 
-from tests.kube import dashboards, database, history, machines, secured, syncs
+from tests.kube import dashboards, database, history, machines, rotation, secured, syncs
 from tests.kube.api import Resource
 from tests.kube.private_layout import url_host
 from tests.kube.programs import REPOSITORY
@@ -347,6 +347,15 @@ STAGES = {
         ),
     ),
     "rollback": (from_rollback_release("rollback", syncs.roll_back, layouts=("3x4", *SINGLE)),),
+    "rotation": (
+        from_rollback_release(
+            "rotate-secrets",
+            rotation.rotate_and_roll_back,
+            layouts=("3x4", *SINGLE),
+            setup=rotation.install,
+            is_private=True,
+        ),
+    ),
     "earlier-image": (
         from_rollback_release("earlier-image", helm_test, setup=install_image_with_current_chart),
     ),

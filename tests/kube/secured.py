@@ -65,26 +65,35 @@ def issue(directory: Path, spec: Resource) -> dict[str, str]:
     return {name: Path(path).read_text() for name, path in paths.items()}
 
 
+def render(site: Site, version: Version, kind: str, changes: Resource) -> list[Resource]:
+    objects = site.release.render(version.chart, site.values(version, changes))
+    return [item for item in objects if item["kind"] == kind]
+
+
+def issue_all(site: Site, version: Version) -> dict[str, dict[str, str]]:
+    """Return the files of each secret that the chart would request from cert-manager, from new CAs."""
+    with tempfile.TemporaryDirectory() as directory:
+        return {
+            item["spec"]["secretName"]: issue(Path(directory), item["spec"])
+            for item in render(site, version, "Certificate", WITH_CERT_MANAGER)
+            if not item["spec"].get("isCA")
+        }
+
+
+def save_certificates(release: Release, secrets: dict[str, dict[str, str]]) -> None:
+    kind = {"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls"}
+    for name, files in secrets.items():
+        secret = kind | {"metadata": {"name": name}, "stringData": files}
+        release.kubectl("apply", "--filename=-", stdin=json.dumps(secret))
+
+
 def install(site: Site, version: Version) -> None:
     """Install with the certificates that the chart would request from cert-manager."""
     release = site.release
-
-    def render(kind: str, changes: Resource) -> list[Resource]:
-        objects = release.render(version.chart, site.values(version, changes))
-        return [item for item in objects if item["kind"] == kind]
-
-    with tempfile.TemporaryDirectory() as directory:
-        for certificate in render("Certificate", WITH_CERT_MANAGER):
-            if not (spec := certificate["spec"]).get("isCA"):
-                secret = {
-                    "metadata": {"name": spec["secretName"]},
-                    "type": "kubernetes.io/tls",
-                    "stringData": issue(Path(directory), spec),
-                }
-                release.api.request(release.path("secrets"), "POST", secret)
+    save_certificates(release, issue_all(site, version))
     release.scheme = "https"
     release.install(version.chart, site.values(version, WITH_SECRETS))
-    site.start_load(render("ServiceMonitor", merge(WITH_SECRETS, WITH_MONITORS)))
+    site.start_load(render(site, version, "ServiceMonitor", merge(WITH_SECRETS, WITH_MONITORS)))
 
 
 def etcdctl(release: Release, *arguments: str, stdin: str = "") -> str:

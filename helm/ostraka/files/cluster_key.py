@@ -29,6 +29,7 @@ SECRET_NAME = os.environ["SECRET_NAME"]
 POD_NUMBER = int(os.environ["POD_NAME"].rpartition("-")[2])
 KEY_NAME = "cluster.key"
 KEY_SIZE_BYTES = 32
+ROTATED_KEY_PREFIX = b"ostraka-cluster-keys-"
 STORE_FILES = (KEY_NAME, "ostraka.json", "ostraka.drive")
 ANSWER_PREFIX = "ostraka/blank-"
 PAUSE_SECONDS = 1
@@ -39,7 +40,8 @@ def find_stored_key(volumes: list[Path]) -> bytes | None:
     """Return the key on the volumes, or None if they are blank. Exit if they hold a store without it."""
     for volume in volumes:
         file = volume / KEY_NAME
-        if file.exists() and len(key := file.read_bytes()) == KEY_SIZE_BYTES:
+        key = file.read_bytes() if file.exists() else b""
+        if len(key) == KEY_SIZE_BYTES or key.startswith(ROTATED_KEY_PREFIX):
             return key
     if any((volume / name).exists() for volume in volumes for name in STORE_FILES):
         sys.exit(

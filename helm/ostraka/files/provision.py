@@ -24,11 +24,13 @@ from botocore.config import Config
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
+from ops.config.credentials import credentials_from_environment
 from placement.runtime.user_files import read_secret_file, read_text_file
 
 REGION = os.environ["REGION"]
 ADMIN = os.environ["ADMIN_ENDPOINT"].rstrip("/")
-ROOT = (os.environ["OSTRAKA_ROOT_ACCESS_KEY"], os.environ["OSTRAKA_ROOT_SECRET_KEY"])
+ROOT_KEYS = credentials_from_environment(os.environ) or sys.exit("root's keys are not set")
+ROOT = (ROOT_KEYS.access_key, str(ROOT_KEYS.secret_key))
 
 
 def create_tls_context() -> ssl.SSLContext:

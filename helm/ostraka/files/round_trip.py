@@ -2,19 +2,23 @@
 
 import os
 import secrets
+import sys
 
 import botocore.session
 from botocore.config import Config
 
+from ops.config.credentials import credentials_from_environment
+
 
 def main() -> None:
     """Round-trip a small and a large object, and raise on the first unexpected response."""
+    root = credentials_from_environment(os.environ) or sys.exit("root's keys are not set")
     client = botocore.session.get_session().create_client(
         "s3",
         endpoint_url=os.environ["S3_ENDPOINT"],
         region_name=os.environ["REGION"],
-        aws_access_key_id=os.environ["OSTRAKA_ROOT_ACCESS_KEY"],
-        aws_secret_access_key=os.environ["OSTRAKA_ROOT_SECRET_KEY"],
+        aws_access_key_id=root.access_key,
+        aws_secret_access_key=root.secret_key,
         verify=next(filter(os.path.exists, [os.environ.get("CA_FILE", "")]), None),
         config=Config(s3={"addressing_style": "path"}),
     )

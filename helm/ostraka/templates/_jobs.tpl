@@ -28,6 +28,7 @@ restartPolicy: Never
 {{/* Settings with which jobs reach the store: its endpoints and, with TLS, the CA certificate. */}}
 
 {{- define "ostraka.jobEnv" -}}
+{{ include "ostraka.rotatedEnv" . }}
 - name: S3_ENDPOINT
   value: {{ printf "%s://%s:%v" (include "ostraka.endpointScheme" .) (include "ostraka.serviceHost" .) .Values.service.port }}
 - name: ADMIN_ENDPOINT
@@ -54,6 +55,7 @@ helm.sh/hook-output-log-policy: hook-failed
 {{- end -}}
 
 {{- define "ostraka.jobMounts" -}}
+{{ include "ostraka.rotatedMount" . }}
 {{- if .Values.tls.enabled }}
 - {name: tls, mountPath: /etc/ostraka/tls, readOnly: true}
 {{- end }}
@@ -61,6 +63,7 @@ helm.sh/hook-output-log-policy: hook-failed
 
 {{/* Mounts only ca.crt, never the private key. It is optional because a secret from a public CA has none. */}}
 {{- define "ostraka.jobVolumes" -}}
+{{ include "ostraka.rotatedVolume" (list $ "root") }}
 {{- if .Values.tls.enabled }}
 - name: tls
   secret:

@@ -126,6 +126,7 @@ readinessProbe:
 {{- end }}
 - name: OSTRAKA_CLUSTER_KEY_FILE
   value: /etc/ostraka/key/cluster.key
+{{ include "ostraka.rotatedEnv" . }}
 {{- if (include "ostraka.etcdClientSecret" .) }}
 - name: OSTRAKA_ETCD_CA
   value: /etc/ostraka/etcd/ca.crt
@@ -144,6 +145,7 @@ readinessProbe:
 - name: cluster-key
   mountPath: /etc/ostraka/key
   readOnly: true
+{{ include "ostraka.rotatedMount" . }}
 {{- if .Values.etcd.bundled }}
 - name: etcd-members
   mountPath: /etc/ostraka/etcd-members
@@ -165,29 +167,24 @@ readinessProbe:
 
 {{- define "ostraka.clusterVolumes" -}}
 {{ include "ostraka.keyVolumes" (list $ false) }}
+{{ include "ostraka.rotatedVolume" (list $ "root" "key") }}
 {{ include "ostraka.connectionVolumes" . | trim }}
 {{- end -}}
 
-{{/* The volumes of "ostraka.clusterMounts" other than the cluster key. */}}
+{{/* The volumes of "ostraka.clusterMounts" other than those with keys. */}}
 {{- define "ostraka.connectionVolumes" -}}
 {{- if .Values.etcd.bundled }}
 - name: etcd-members
   configMap:
     name: {{ include "ostraka.fullname" . }}-etcd-members
 {{- end }}
-{{- with (include "ostraka.etcdClientSecret" .) }}
-- name: etcd-tls
-  secret:
-    secretName: {{ . }}
-    defaultMode: 288
+{{- if (include "ostraka.etcdClientSecret" .) }}
+{{ include "ostraka.etcdClientVolume" . }}
 {{- end }}
 {{- if .Values.node.tls.enabled }}
 - name: node-ca
-  secret:
-    secretName: {{ include "ostraka.nodeSecret" . }}
-    defaultMode: 288
-    items:
-      - {key: ca.crt, path: ca.crt}
+  {{- $items := list (dict "key" "ca.crt" "path" "ca.crt") }}
+  {{- include "ostraka.internalTlsSource" (dict "name" (include "ostraka.nodeSecret" .) "items" $items) | nindent 2 }}
 {{- end }}
 - name: tmp
   emptyDir: {}

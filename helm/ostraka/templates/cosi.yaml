@@ -43,6 +43,7 @@ spec:
             - {{ .Values.region | quote }}
           env:
             {{- include "ostraka.rootEnv" . | nindent 12 }}
+            {{- include "ostraka.rotatedEnv" . | nindent 12 }}
             {{- if .Values.tls.enabled }}
             # The public CAs are used if the secret does not contain ca.crt.
             - {name: SSL_CERT_FILE, value: /etc/ostraka/tls/ca.crt}

@@ -69,11 +69,8 @@ spec:
             - name: scripts
               configMap:
                 name: {{ include "ostraka.fullname" . }}-scripts
-            {{- with (include "ostraka.etcdClientSecret" .) }}
-            - name: etcd-tls
-              secret:
-                secretName: {{ . }}
-                defaultMode: 288
+            {{- if (include "ostraka.etcdClientSecret" .) }}
+            {{- include "ostraka.etcdClientVolume" . | nindent 12 }}
             {{- end }}
 {{- end }}
 

@@ -199,9 +199,7 @@ spec:
             name: {{ include "ostraka.fullname" . }}-scripts
         {{- if .Values.etcd.tls.enabled }}
         - name: tls
-          secret:
-            secretName: {{ include "ostraka.etcdServerSecret" . }}
-            defaultMode: 288
+          {{- include "ostraka.internalTlsSource" (dict "name" (include "ostraka.etcdServerSecret" .)) | nindent 10 }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:

@@ -40,6 +40,9 @@ spec:
         {{- end }}
       env:
         {{- include (ternary "ostraka.rootEnv" "ostraka.clusterEnv" $isSingle) . | nindent 8 }}
+        {{- if $isSingle }}
+        {{- include "ostraka.rotatedEnv" . | nindent 8 }}
+        {{- end }}
         {{- if and $isSingle .Values.tls.enabled }}
         # The public CAs are used if the secret does not contain ca.crt.
         - {name: SSL_CERT_FILE, value: /etc/ostraka/tls/ca.crt}
@@ -49,10 +52,8 @@ spec:
         limits: {memory: 512Mi}
       securityContext:
         {{- include "ostraka.containerSecurity" . | nindent 8 }}
-  {{- with include (ternary "ostraka.jobMounts" "ostraka.clusterMounts" $isSingle) . | trim }}
       volumeMounts:
-        {{- . | nindent 8 }}
+        {{- include (ternary "ostraka.jobMounts" "ostraka.clusterMounts" $isSingle) . | nindent 8 }}
   volumes:
     {{- include (ternary "ostraka.jobVolumes" "ostraka.clusterVolumes" $isSingle) $ | trim | nindent 4 }}
-  {{- end }}
 {{- end -}}

@@ -164,6 +164,7 @@ spec:
         {{- end }}
       volumes:
         {{- include "ostraka.keyVolumes" (list $ true) | nindent 8 }}
+        {{- include "ostraka.rotatedVolume" (list $ "key") | nindent 8 }}
         {{- include "ostraka.connectionVolumes" . | trim | nindent 8 }}
         {{- if .Values.node.tls.enabled }}
         - name: node-tls

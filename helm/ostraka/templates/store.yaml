@@ -63,6 +63,7 @@ spec:
           env:
             {{- include "ostraka.addressEnv" . | nindent 12 }}
             {{- include "ostraka.rootEnv" . | nindent 12 }}
+            {{- include "ostraka.rotatedEnv" . | nindent 12 }}
             {{- include "ostraka.modeGuardEnv" . | nindent 12 }}
             - {name: OSTRAKA_CLUSTER_KEY_FILE, value: /etc/ostraka/key/cluster.key}
             {{- with .Values.store.extraEnv }}
@@ -88,6 +89,7 @@ spec:
             - {name: drive{{ add $number 1 }}, mountPath: /drives/{{ add $number 1 }}}
             {{- end }}
             - {name: cluster-key, mountPath: /etc/ostraka/key, readOnly: true}
+            {{- include "ostraka.rotatedMount" . | nindent 12 }}
             - {name: tmp, mountPath: /tmp}
             {{- if and .Values.console.enabled .Values.console.signInSecret }}
             - {name: sign-in, mountPath: /etc/ostraka/sign-in, readOnly: true}
@@ -105,6 +107,7 @@ spec:
         - name: tmp
           emptyDir: {}
         {{- include "ostraka.keyVolumes" (list $ true) | nindent 8 }}
+        {{- include "ostraka.rotatedVolume" (list $ "root" "key") | nindent 8 }}
         {{- if and .Values.console.enabled .Values.console.signInSecret }}
         - name: sign-in
           secret:

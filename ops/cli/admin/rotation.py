@@ -74,11 +74,24 @@ def rotate_cluster_key(
             help="Also end all sessions, replace root's keys and revoke the administrators' keys.",
         ),
     ] = False,
+    export_only: Annotated[
+        bool,
+        typer.Option(
+            "--export-only",
+            help="Stop before any machine gets the key, so that you can first copy the file elsewhere.",
+        ),
+    ] = False,
     directory: Dir = None,
     wait: Wait = WAIT_SECONDS_DEFAULT,
     as_json: Json = False,
 ) -> None:
     """Replace the cluster key, and encrypt the stored secrets with the new one."""
+    if export_only:
+        begin = partial(cluster_key.rotate_cluster_key, is_leaked=leaked, export_only=True)
+        _run(directory, wait, partial(begin, export=export))
+        advice = "to continue, run this command without --export-only"
+        print_outcome({"file": str(export)}, advice, as_json=as_json)
+        return
     _print_result(_run(directory, wait, partial(_replace_key, export, (), leaked)), as_json=as_json)
 
 
