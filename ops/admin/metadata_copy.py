@@ -6,11 +6,11 @@ import msgspec
 
 from gateway.blobs.errors import ObjectsError
 from gateway.metadata import keys
-from gateway.metadata.records import decode, encode
+from gateway.metadata.records import AccountRecord, decode, encode
 from gateway.metadata.snapshots import SnapshotPart
 from ops.admin.errors import AdminError
 from ops.config.cluster_ports import machine_addresses
-from ops.keeper.tolerant_reads import iter_readable
+from ops.keeper.tolerant_reads import iter_readable, try_decode
 from ops.rebuild.backup_file import BackupPart
 from ops.rebuild.plan import RestorePlan, candidate_plans
 from ops.store.clients import Clients
@@ -28,6 +28,8 @@ class SnapshotIndex(msgspec.Struct, frozen=True):
     as_of_ms: int
     parts: list[BackupPart]
     machines: dict[str, str] = {}
+    lacks_rotation: bool = False
+    """Whether keys may have been replaced after `revision`."""
 
 
 class SnapshotPartData(msgspec.Struct, frozen=True):
@@ -46,6 +48,7 @@ async def read_snapshot_index(clients: Clients) -> SnapshotIndex:
         incarnation=end.incarnation,
         revision=end.last_revision,
         as_of_ms=end.as_of_ms,
+        lacks_rotation=await _lacks_rotation(clients, end),
         machines=machine_addresses(records),
         parts=[
             BackupPart(
@@ -57,6 +60,15 @@ async def read_snapshot_index(clients: Clients) -> SnapshotIndex:
             for part in plan.parts
         ],
     )
+
+
+async def _lacks_rotation(clients: Clients, end: SnapshotPart) -> bool:
+    """Compare the snapshot with root's record, which every rotation rewrites."""
+    (found,) = await clients.metastore.get_many([keys.account(keys.ROOT_ACCOUNT_ID)])
+    if found is None or found.mod_revision <= end.last_revision:
+        return False
+    root = try_decode(AccountRecord, found)
+    return len(clients.key_chain.keys) > 1 or bool(root and root.retired_keys)
 
 
 async def read_snapshot_part(clients: Clients, number: int, part: int) -> SnapshotPartData:

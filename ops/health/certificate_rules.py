@@ -17,7 +17,7 @@ _LIFETIME_SHARE_MIN: Final = 0.25
 
 def rotation_problems(inputs: HealthInputs) -> Iterator[Problem]:
     if inputs.unfinished_rotation:
-        yield problem(Code.ROTATION_UNFINISHED, command=inputs.unfinished_rotation)
+        yield problem(Code.ROTATION_UNFINISHED, name=inputs.unfinished_rotation)
 
 
 def certificate_problems(inputs: HealthInputs) -> Iterator[Problem]:

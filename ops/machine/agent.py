@@ -266,8 +266,9 @@ class Agent:
         """Raise TokenRejected if the joining machine's name belongs to a machine that is not
         lost.
         """
-        if request.name in (await read_rotations(self._membership)).locked_out:
-            raise JoinDeferred(f"a machine named {request.name} is still being locked out")
+        rotation = (await read_rotations(self._membership)).unfinished_key
+        if rotation is not None and rotation.is_leaked:  # the token may have leaked too
+            raise JoinDeferred("the cluster is replacing keys that have leaked")
         machines = await read_machines(self._membership)
         known = machines.get(request.name)
         if known is None:
@@ -293,7 +294,10 @@ class Agent:
         self._settled, start = None, (self._clock.monotonic(), self._state.current)
         machines = await read_machines(self._membership)
         own = machines.get(self._settings.name)
-        if self._settings.name in (await read_rotations(self._membership)).locked_out:
+        if (
+            own is None
+            and self._settings.name in (await read_rotations(self._membership)).locked_out
+        ):
             print_status("this machine was locked out of its cluster, and stops")
             self._directory.mark_left()
             return False

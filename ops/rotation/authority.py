@@ -8,7 +8,7 @@ from gateway.metadata.sealing import SealingKey
 from ops.errors import OperationFailed
 from ops.machine import certificates
 from ops.machine.joining import JoinRequest
-from ops.rotation.delivery import read_remaining_machines, send_to_machine
+from ops.rotation.delivery import read_recipients, send_to_machine
 from ops.rotation.steps import NotYet, RotationContext
 from placement.key_chain import key_id
 from placement.membership.rotation import CA_ROTATION, CaPhase, CaRotation, read_rotations
@@ -60,8 +60,10 @@ async def advance_ca_rotation(context: RotationContext, cluster_key: bytes) -> b
         )
         return False
     ca_key, _ = sealing_key.open_token(rotation.sealed_key, CA_ROTATION)
-    for machine in await read_remaining_machines(context):
-        if reason := await send_to_machine(context, machine, JoinRequest(new_authority_key=ca_key)):
+    for machine in (await read_recipients(context)).items():
+        if reason := await send_to_machine(
+            context, *machine, JoinRequest(new_authority_key=ca_key)
+        ):
             raise NotYet(reason)
     is_last = rotation.phase is CaPhase.TRUST_NEW
     await write(

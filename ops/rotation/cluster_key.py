@@ -2,30 +2,39 @@
 
 import asyncio
 from collections.abc import Collection
+from contextlib import suppress
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from gateway.metadata.identities.administrators import disable_administrator_keys
 from gateway.metadata.identities.credentials import CredentialFactory
-from gateway.metadata.identities.root_keys import change_root_keys
+from gateway.metadata.identities.root_keys import change_root_keys, touch_root_account
 from gateway.metadata.sealing import SealingKey
+from ops.config.cluster_ports import machine_addresses
 from ops.errors import OperationFailed
 from ops.rotation.authority import advance_ca_rotation
-from ops.rotation.delivery import deliver_cluster_key, find_processes_without_key
+from ops.rotation.delivery import deliver_cluster_key, find_processes_without_key, read_recipients
 from ops.rotation.removal import (
     declare_drives_lost,
     find_machines_to_lock_out,
-    remove_etcd_members,
     remove_machines,
 )
 from ops.rotation.resealing import reseal_secrets
 from ops.rotation.root_keys import save_newest_root_key
 from ops.rotation.steps import NotYet, RotationContext
-from ops.store.directory import write_durably
+from ops.store.directory import flush_directory, write_durably
 from ops.store.key_file import read_cluster_key
+from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.key_chain import KEY_SIZE_BYTES, KeyUse, encode_keys, key_id
-from placement.membership.records import CLUSTER, ClusterRecord, cluster_record, decode, encode
+from placement.membership.records import (
+    CLUSTER,
+    ClusterRecord,
+    cluster_record,
+    decode,
+    encode,
+    read_machines,
+)
 from placement.membership.rotation import KEY_ROTATION, KeyPhase, KeyRotation, read_rotations
 from placement.metastore.interface import Put, Txn, key_unchanged_condition
 
@@ -70,6 +79,10 @@ async def rotate_cluster_key(
     if export_only:
         return rotation
     if rotation.phase is KeyPhase.FINISHED:
+        if rotation.locked_out.keys() & (await read_machines(context.clients.membership)).keys():
+            raise OperationFailed(
+                f"a machine has joined again since the lock-out that wrote {export}: name a new file"
+            )
         context.report(
             f"the rotation to {export} had finished already. For another one, name a new file"
         )
@@ -92,18 +105,7 @@ async def _begin(
         )
     locked_out = await find_machines_to_lock_out(context, machines) if machines else {}
     cluster_key = encode_keys((*chain.keys, clients.randomness.token(KEY_SIZE_BYTES)))
-    _export(context, export, cluster_key)
-
-    async def remove_members() -> bool:
-        await remove_etcd_members(context, locked_out)
-        return True
-
-    if locked_out:
-        try:
-            await context.repeat(remove_members)
-        except BaseException:
-            await asyncio.to_thread(export.unlink)  # nothing uses this key
-            raise
+    draft = _write_draft(context, export, cluster_key)
     unfinished = rotations.unfinished_key
     rotation = KeyRotation(
         use=replace(chain.use, newest_id=key_id(cluster_key)),
@@ -112,6 +114,13 @@ async def _begin(
         is_leaked=is_leaked or (unfinished is not None and unfinished.is_leaked),
         locked_out=locked_out,
     )
+    if rotation.is_leaked and context.machine is not None:
+        known = machine_addresses((await read_machines(context.etcd)).values())
+        trusted = (await read_recipients(context)).keys() - locked_out.keys()
+        rotation = replace(
+            rotation, recipients={name: known[name] for name in known if name in trusted}
+        )
+        context.report(f"these machines get the new key: {', '.join(rotation.recipients)}")
 
     async def record_start() -> bool:
         if (await read_rotations(clients.membership)).key != rotation:
@@ -119,6 +128,8 @@ async def _begin(
         return True
 
     await context.repeat(record_start)
+    # Without the file, a repeated command starts over, and no machine gets the recorded key.
+    flush_directory(draft.rename(export).parent)
     context.report(
         f"the new cluster key is in {export}. Keep that file safe, away from this machine"
     )
@@ -126,13 +137,15 @@ async def _begin(
         context.report("now copy it over the key file of every node, gateway and keeper")
 
 
-def _export(context: RotationContext, export: Path, cluster_key: bytes) -> None:
+def _write_draft(context: RotationContext, export: Path, cluster_key: bytes) -> Path:
     directory = context.machine.path if context.machine else context.serve_directory
     if directory is not None and export.resolve().is_relative_to(directory.resolve()):
         raise OperationFailed(
             f"{export} would be lost together with {directory}: name a file elsewhere"
         )
-    write_durably(export, cluster_key)
+    draft = export.with_name(f"{export.name}.partial")
+    write_durably(draft, cluster_key)
+    return draft
 
 
 class _KeyRotationSteps:
@@ -181,12 +194,16 @@ class _KeyRotationSteps:
         missing = await deliver_cluster_key(self._context, self._cluster_key)
         if read_cluster_key(self._context.machine.cluster_key) != self._cluster_key:
             raise NotYet(*missing)
+        for reason in missing:
+            self._context.report(f"continuing without {reason}")
         return switch_to_newest_key(rotation, self._clients.clock.machine_ms())
 
     async def _revoke(self, rotation: KeyRotation) -> KeyRotation:
         context, clients = self._context, self._clients
         if rotation.locked_out:
-            await remove_machines(context, rotation.locked_out)
+            # etcd refuses while another member is off. Replacing the CA waits for that machine.
+            with suppress(MetastoreUnavailable, OutcomeUnknown):
+                await remove_machines(context, rotation.locked_out)
         # A machine that is off must not delay this, so the delivery is only checked later.
         delivery = asyncio.create_task(deliver_cluster_key(context, self._cluster_key))
         try:
@@ -207,6 +224,7 @@ class _KeyRotationSteps:
     async def _reseal(self, rotation: KeyRotation) -> KeyRotation:
         await self._clients.clock.sleep(SETTLE_SECONDS)
         await reseal_secrets(self._context, self._sealing_key)
+        await touch_root_account(self._clients.metastore)
         self._context.report("the stored secrets are encrypted with the new key")
         return replace(
             rotation, phase=KeyPhase.REPLACE_CA if rotation.locked_out else KeyPhase.FINISHED
@@ -214,12 +232,12 @@ class _KeyRotationSteps:
 
     async def _replace_ca(self, rotation: KeyRotation) -> KeyRotation:
         context = self._context
-        await remove_machines(context, rotation.locked_out)
         if missing := await deliver_cluster_key(context, self._cluster_key):
             raise NotYet(
                 *missing,
                 "so etcd still accepts the old certificates. Start what is off, or lock it out too",
             )
+        await remove_machines(context, rotation.locked_out)
         is_done = await advance_ca_rotation(context, self._cluster_key)
         return replace(rotation, phase=KeyPhase.REMOVE_DRIVES) if is_done else rotation
 

@@ -4,6 +4,8 @@ import asyncio
 from pathlib import Path
 from typing import cast
 
+import msgspec
+
 from ops.config.cluster_ports import PORTS, machine_addresses
 from ops.machine.joining import JoinRequest, send_secret
 from ops.rotation.steps import RotationContext
@@ -12,30 +14,40 @@ from ops.store.drive_secrets import read_secrets
 from ops.store.file_owner import as_directory_owner
 from placement.cluster_map import DriveState
 from placement.errors import PlacementError
-from placement.membership.records import MachineRecord, read_machines
+from placement.membership.records import read_machines
 from placement.membership.rotation import read_rotations
 from placement.rpc.handshake import parse_address
 from placement.runtime.supervised_tasks import gather_all
 from storage_node.rpc.client import RemoteNodeClient
 
 
+class _KeyStats(msgspec.Struct):
+    """The fields of a node's statistics that describe the cluster key."""
+
+    key_id: str
+    clients_without_key: list[str]
+
+
 async def send_to_machine(
-    context: RotationContext, machine: MachineRecord, request: JoinRequest
+    context: RotationContext, name: str, first_address: str, request: JoinRequest
 ) -> str:
     """Send a new key to a machine's agent. Return why it is not in use there, or ""."""
     assert context.machine is not None
-    host, first_port = parse_address(machine_addresses([machine])[machine.name])
+    host, first_port = parse_address(first_address)
     address = host, first_port + PORTS.index("join")
     reason = await asyncio.to_thread(send_secret, context.machine.ca_certificate, address, request)
-    return reason and f"machine {machine.name}: {reason}"
+    return reason and f"machine {name}: {reason}"
 
 
-async def read_remaining_machines(context: RotationContext) -> list[MachineRecord]:
-    """Return the machines that may get new keys. One that is being locked out can still register."""
-    locked_out = (await read_rotations(context.etcd)).locked_out
-    return [
-        one for name, one in (await read_machines(context.etcd)).items() if name not in locked_out
-    ]
+async def read_recipients(context: RotationContext) -> dict[str, str]:
+    """Return the addresses of the machines that may get new keys, by name.
+
+    After a leak, a machine that has registered since the rotation began gets none.
+    """
+    rotation = (await read_rotations(context.etcd)).unfinished_key
+    if rotation is not None and rotation.recipients:
+        return rotation.recipients
+    return machine_addresses((await read_machines(context.etcd)).values())
 
 
 async def deliver_cluster_key(context: RotationContext, cluster_key: bytes) -> list[str]:
@@ -47,8 +59,8 @@ async def deliver_cluster_key(context: RotationContext, cluster_key: bytes) -> l
     if context.machine is None:
         return []
     request = JoinRequest(new_cluster_key=cluster_key)
-    machines = await read_remaining_machines(context)
-    reasons = await gather_all(send_to_machine(context, one, request) for one in machines)
+    machines = (await read_recipients(context)).items()
+    reasons = await gather_all(send_to_machine(context, *one, request) for one in machines)
     return [reason for reason in reasons if reason]
 
 
@@ -70,10 +82,11 @@ async def find_processes_without_key(context: RotationContext, wanted_id: str) -
 
     async def ask(name: str) -> list[str]:
         try:
-            stats = await cast("RemoteNodeClient", clients.live_nodes[name]).stats()
+            node = cast("RemoteNodeClient", clients.live_nodes[name])
+            stats = msgspec.convert(await node.stats(), _KeyStats)
         except (KeyError, PlacementError):
             return [f"node {name} does not respond"]
-        lacking = stats["clients_without_key"] if stats["key_id"] == wanted_id else [f"node {name}"]
+        lacking = stats.clients_without_key if stats.key_id == wanted_id else [f"node {name}"]
         return [f"{process} lacks the new key" for process in lacking]
 
     names = set(clients.live_nodes)

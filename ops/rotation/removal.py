@@ -38,15 +38,16 @@ async def find_machines_to_lock_out(
     return chosen
 
 
-async def remove_etcd_members(context: RotationContext, locked_out: Mapping[str, str]) -> None:
-    """Remove the machines' members. etcd refuses if the others would lack a quorum."""
-    for member in await context.etcd.member_api.all():
-        if set(member.peer_urls) & set(locked_out.values()):
-            await context.etcd.member_api.remove(member.id)
-
-
 async def remove_machines(context: RotationContext, locked_out: Mapping[str, str]) -> None:
-    await remove_etcd_members(context, locked_out)
+    """Remove the machines' etcd members and records. etcd refuses if it would lose its quorum."""
+    urls = set(locked_out.values())
+    if any(urls.intersection(one.peer_urls) for one in await context.etcd.member_api.all()):
+        # A member that runs may be needed for the quorum that removes one that is off.
+        for member in sorted(
+            await context.etcd.maintenance.statuses(), key=lambda one: one.reachable
+        ):
+            if urls.intersection(member.peer_urls):
+                await context.etcd.member_api.remove(member.id)
     for name in locked_out:
         await delete_machine_record(context.etcd, name)
 

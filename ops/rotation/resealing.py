@@ -84,7 +84,7 @@ async def reseal_secrets(context: RotationContext, sealing_key: SealingKey) -> N
 
 
 async def list_exposed_secrets(metastore: Metastore, before_ms: int) -> dict[str, list[str]]:
-    """Name the secrets that still work, and that a leaked key with a copy of the metadata reveals."""
+    """Name the secrets that work or can be enabled, and that a leaked key with a copy of the metadata reveals."""
     latest_ms = before_ms + 900_000  # the machines' clocks may differ
 
     async def read(prefix: bytes) -> list[Any]:
@@ -93,7 +93,7 @@ async def list_exposed_secrets(metastore: Metastore, before_ms: int) -> dict[str
         return [record async for _, record in found if getattr(record, field)]
 
     def is_exposed(key: AccessKeyRecord) -> bool:
-        return key.is_active and key.created_ms <= latest_ms and not is_store_root_key(key)
+        return not key.is_revoked and key.created_ms <= latest_ms and not is_store_root_key(key)
 
     return {
         "access_keys": [one.access_key for one in await read(keys.ACCESS_KEYS) if is_exposed(one)],

@@ -1,7 +1,11 @@
 """Rotates root's keys, and updates the files that hold them."""
 
 from gateway.metadata.identities.credentials import CredentialFactory
-from gateway.metadata.identities.root_keys import change_root_keys, read_root_keys
+from gateway.metadata.identities.root_keys import (
+    change_root_keys,
+    read_root_account,
+    read_root_keys,
+)
 from ops.config.credentials import Credentials, Secret
 from ops.errors import OperationFailed
 from ops.rotation.delivery import update_copies_on_drives
@@ -14,13 +18,16 @@ async def rotate_root_keys(context: RotationContext, *, finish: bool) -> Credent
     """Give root a second key, or with `finish` retire the first. Return the newer one."""
     context.require_finished_upgrade()
     metastore, factory = context.clients.metastore, context.clients.metadata.credentials
-    is_rotating = len(await read_root_keys(metastore, factory)) > 1
+    root, _ = await read_root_account(metastore)
+    is_rotating = len(root.access_keys) > 1
     if finish and not is_rotating:
-        raise OperationFailed("root has only one key, so there is none to retire")
-    if not is_rotating:
+        if not root.retired_keys:
+            raise OperationFailed("root has only one key, so there is none to retire")
+        context.report("the last rotation had finished already, so nothing changes")
+    elif not is_rotating:
         await change_root_keys(metastore, factory, keep=1, add=True)
     newest = await save_newest_root_key(context, factory)
-    if finish:
+    if finish and is_rotating:
         await change_root_keys(metastore, factory, keep=1, add=False)
     return newest
 

@@ -35,6 +35,8 @@ class KeyRotation(MembershipRecord, frozen=True, kw_only=True):
     is_leaked: bool = False
     locked_out: dict[str, str] = msgspec.field(default_factory=dict)
     """The etcd peer URLs of the machines that must not get the new key, by name."""
+    recipients: dict[str, str] = msgspec.field(default_factory=dict)
+    """After a leak under `up`, the addresses of the only machines that may get new keys."""
 
 
 class CaPhase(IntEnum):

@@ -447,7 +447,8 @@ def test_only_nodes_hold_the_private_key_of_nodes(rendered: dict[str, Any]) -> N
         for component in ("gateway", "keeper"):
             pod = pod_of(named_manifest(rendered, name, "Deployment", f"pots-ostraka-{component}"))
             (authority,) = [v for v in pod["volumes"] if v["name"] == "node-ca"]
-            assert authority["secret"]["items"] == [{"key": "ca.crt", "path": "ca.crt"}]
+            source = authority["projected"]["sources"][0]
+            assert source["secret"]["items"] == [{"key": "ca.crt", "path": "ca.crt"}]
             assert "node-tls" not in {volume["name"] for volume in pod["volumes"]}
             names = {entry["name"] for entry in pod["containers"][0]["env"]}
             assert "OSTRAKA_NODE_CA" in names
@@ -586,7 +587,7 @@ def test_the_notes_name_secrets_and_services_that_exist(rendered: dict[str, Any]
         prefix = ACCEPTED[name].get("fullnameOverride", "pots-ostraka")
         assert f"service/{prefix} " in notes
         wanted = "root-keys" if "rootCredentials" in ACCEPTED[name] else f"{prefix}-root"
-        assert f"get secret {wanted} " in notes
+        assert f" {wanted} --ignore-not-found " in notes
         assert "<no value>" not in notes
 
 

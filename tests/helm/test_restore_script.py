@@ -52,6 +52,13 @@ def test_secrets_are_restored_byte_for_byte(restore):
     assert restore() == ("", [("root", b"ROOT", b'a "$ecret"'), ("key", KEY)])
 
 
+def test_rotated_root_keys_are_preferred(restore, tmp_path):
+    for name in ("access-key", "secret-key"):
+        (tmp_path / name).write_text(f"new {name}")
+    _, saved = restore(POD_ROTATED_SECRETS=str(tmp_path))
+    assert saved[0] == ("root", b"new access-key", b"new secret-key")
+
+
 def test_nothing_is_saved_unless_the_pod_has_the_right_key(restore, tmp_path):
     results = {"different cluster keys": restore(SAVED="b3RoZXI="), "No gateway": restore(PODS="")}
     (tmp_path / "cluster.key").unlink()

@@ -266,7 +266,8 @@ def test_the_store_shows_no_metric_that_the_reference_lacks(scene: Scene) -> Non
     known = {name for family in iter_metric_families() for name in family.samples}
     seen = {name.partition("{")[0] for name in scene.store.metrics()}
     assert seen <= known
-    assert {family.name for family in iter_metric_families() if family.kind == "gauge"} <= seen
+    gauges = {family.name for family in iter_metric_families() if family.kind == "gauge"}
+    assert gauges - seen == {name for name in gauges if "_certificate_" in name}  # no TLS here
     labels = {
         label
         for name in scene.store.metrics()

@@ -15,7 +15,7 @@ async def test_required_tombstones_are_not_compacted_repeatedly(
     """A third of the shards is deleted. Only the segment that holds just tombstones is
     compacted.
     """
-    caplog.set_level(logging.INFO)
+    caplog.set_level(logging.INFO, "ostraka.drive")
     world = DriveSimulation(tmp_path, 6)
     await world.open()
     assert world.drive_id is not None

@@ -39,7 +39,7 @@ def run_secrets(directory, *words, status=0, environment=None):
 
 def iter_interruptions(directory, *words):
     """Repeat a command until it ends. Yield whenever it dies with a phase done but not recorded."""
-    seen, write = set(), RotationContext.write_record
+    seen, write = set[object](), RotationContext.write_record
 
     async def write_at_second_attempt(context, key, revision, record):
         phase = key, record and record.phase

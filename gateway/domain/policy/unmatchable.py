@@ -71,7 +71,7 @@ def find_unmatchable_parts(
         keys -= _LISTING_KEYS
     if statement.allows is statement.negates_resources:
         for resource in statement.resources:
-            yield from _check_arn(statement.resource_field, resource.text, is_s3=is_s3)
+            yield from _check_arn(statement.resource_field, resource.text, actions)
             yield from _check_variables(policy, statement.resource_field, resource.text, keys)
     if statement.allows:
         return
@@ -83,11 +83,14 @@ def find_unmatchable_parts(
         yield from _check_condition(policy, condition, keys, facts)
 
 
-def _check_arn(field: str, arn: str, *, is_s3: bool) -> Iterator[Fault]:
-    service = "s3" if is_s3 else "".join(arn.split(":")[2:3])
+def _check_arn(field: str, arn: str, actions: Sequence[str]) -> Iterator[Fault]:
+    services = {each.partition(":")[0] for each in actions}
+    service = services.pop() if services in ({"s3"}, {"iam"}) else "".join(arn.split(":")[2:3])
     start, literal = _ARN_STARTS.get(service, ""), re.split(r"[*?$]", arn)[0]
     if not literal.startswith(start) and not start.startswith(literal):
         yield Fault(Problem.UNMATCHABLE_RESOURCE, field, arn, (start,))
+    elif re.match(r"arn:aws:iam::(?!\d{12}:)\d+:", arn):
+        yield Fault(Problem.UNMATCHABLE_RESOURCE, field, arn, (f"{start}ACCOUNT_ID:",))
 
 
 def _check_resource_types(statement: Statement, actions: Sequence[str]) -> Iterator[Fault]:

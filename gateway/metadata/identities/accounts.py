@@ -388,6 +388,9 @@ class Accounts:
             account, held = await self._metastore.get_many(
                 [keys.account(keys.ROOT_ACCOUNT_ID), keys.access_key(access_key)]
             )
+            root = None if account is None else decode(AccountRecord, account.value)
+            if root is not None and digest_root_key(access_key, secret_key) in root.retired_keys:
+                return root
             if held is not None:
                 holder = decode(AccessKeyRecord, held.value)
                 if holder.account_id != keys.ROOT_ACCOUNT_ID:
@@ -404,8 +407,6 @@ class Accounts:
                 identity = await self.identity(access_key)
                 is_current = identity is not None and identity.secret == secret_key
                 if is_current and access_key in record.access_keys:
-                    return record
-                if digest_root_key(access_key, secret_key) in record.retired_keys:
                     return record
                 txn, record = self._replace_root_key_txn(
                     record, account.mod_revision, access_key, secret_key

@@ -27,14 +27,14 @@ def digest_root_key(access_key: str, secret_key: str) -> bytes:
 
 async def read_root_keys(metastore: Metastore, credentials: CredentialFactory) -> dict[str, str]:
     """Return root's secret keys by access key, the newest first."""
-    return await _read_secrets(metastore, credentials, (await _read_root(metastore))[0])
+    return await _read_secrets(metastore, credentials, (await read_root_account(metastore))[0])
 
 
 async def change_root_keys(
     metastore: Metastore, credentials: CredentialFactory, *, keep: int, add: bool
 ) -> None:
     """Retire all but root's newest `keep` keys, and add a random one if `add` is set."""
-    root, revision = await _read_root(metastore)
+    root, revision = await read_root_account(metastore)
     secrets = await _read_secrets(metastore, credentials, root)
     added, retired = [credentials.new_access_key()] if add else [], root.access_keys[keep:]
     digests = (digest_root_key(key, secrets[key]) for key in retired if key in secrets)
@@ -52,12 +52,23 @@ async def change_root_keys(
         *(DeleteRange(keys.access_key(key)) for key in retired),
         *(DeleteRange(keys.rate_limit_key("key", key)) for key in retired),
     )
+    await _commit(metastore, revision, writes)
+
+
+async def touch_root_account(metastore: Metastore) -> None:
+    """Rewrite root's record, so that a new backup waits for all changes up to this one."""
+    root, revision = await read_root_account(metastore)
+    await _commit(metastore, revision, (Put(_ROOT_ACCOUNT, encode(root)),))
+
+
+async def _commit(metastore: Metastore, revision: int, writes: tuple[Operation, ...]) -> None:
     unchanged = key_unchanged_condition(_ROOT_ACCOUNT, revision)
     if not (await metastore.txn(Txn((unchanged,), writes))).succeeded:
         raise TooMuchContention("the root account is being changed by other requests; try again")
 
 
-async def _read_root(metastore: Metastore) -> tuple[AccountRecord, int]:
+async def read_root_account(metastore: Metastore) -> tuple[AccountRecord, int]:
+    """Return root's record and the revision of its last change."""
     (found,) = await metastore.get_many([_ROOT_ACCOUNT])
     if found is None:
         raise NoSuchAccount("the store has no root account yet")

@@ -2,6 +2,7 @@
 
 import json
 import tempfile
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
@@ -14,7 +15,7 @@ from ops.cli.admin.client import find_admin_port
 from ops.cli.admin.cluster_gateway import find_gateway
 from ops.cli.admin.direct import run
 from ops.cli.admin.options import AdminOptions, Json, command
-from ops.cli.admin.output import print_outcome, time_text
+from ops.cli.admin.output import print_message, print_outcome, time_text
 from ops.cli.cluster_options import ClusterOptions
 from ops.config.environment import CLUSTER_KEY_FILE
 from ops.config.errors import ConfigError
@@ -31,6 +32,7 @@ from ops.store.key_file import read_cluster_key
 from ops.text.units import size_text
 from placement.errors import MetastoreUnavailable
 
+ROTATION_WAIT_SECONDS = 90
 backup_app = typer.Typer(
     help="Back up and restore metadata and keys. Objects stay on the drives.", no_args_is_help=True
 )
@@ -66,7 +68,7 @@ def create(
     with convert_errors(OSError, to=ConfigError):
         store = find_admin_port(options.url, options.directory).store
         secrets = _read_secret_files(store, cluster_key_file, options.directory)
-    about = options.get(BackupManifest, "/api/v1/metadata-copy")
+    about = _read_manifest(options)
 
     def parts() -> Iterator[bytes]:
         for part in about.parts:
@@ -76,6 +78,20 @@ def create(
     with convert_errors(MetastoreUnavailable, OSError, to=OperationFailed):
         written = write_and_test_backup(file, about, parts(), secrets)
     _print_summary(file, about, written, as_json=options.as_json)
+
+
+def _read_manifest(options: AdminOptions) -> BackupManifest:
+    """Describe the drives' copy of the metadata, after waiting for it to include a recent rotation."""
+    for _ in range(ROTATION_WAIT_SECONDS):
+        if not options.get(dict[str, object], "/api/v1/metadata-copy").get("lacks_rotation"):
+            break
+        time.sleep(1)
+    else:
+        print_message(
+            "warning: this backup may still hold keys that were replaced. Create another one later",
+            err=True,
+        )
+    return options.get(BackupManifest, "/api/v1/metadata-copy")
 
 
 @backup_app.command()

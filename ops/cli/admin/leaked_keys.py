@@ -38,7 +38,8 @@ def revoke_access_key(
     _print_report(options, report)
     if report.key.is_store_root:
         raise OperationFailed(
-            "the store's root key still works. Run `ostraka admin secrets rotate-root-keys`"
+            "the store's root key still works. Run `ostraka admin secrets rotate-root-keys`,"
+            " and repeat it with --finish"
         )
     if not with_created and any(each.status != "revoked" for each in report.created_keys):
         print_message("The keys that came from it were not revoked. Add --with-created.", err=True)

@@ -1,6 +1,7 @@
 """The storage process of `serve`, which makes all writes to the drives and the metadata."""
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable, Collection
 from dataclasses import replace
@@ -10,9 +11,11 @@ import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.errors import MetadataError
-from gateway.metadata.identities.root_keys import digest_root_key
+from gateway.metadata.identities.root_keys import digest_root_key, read_root_keys
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
+from ops.config.credentials import Credentials, Secret
+from ops.config.errors import ConfigError
 from ops.config.process_settings import ProcessSettings
 from ops.errors import OperationFailed, convert_errors
 from ops.processes.recovery_setting import follow_recovery_speed
@@ -37,6 +40,7 @@ from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessMonit
 from ops.runtime.verbs import StorageVerb
 from ops.store.directory import StoreDirectoryError, upgrade_marker_format
 from ops.store.key_follower import KeyFollower
+from ops.store.root_credentials import load_credentials, write_credentials
 from ops.store.serve_map import next_map, out_or_drained_slots
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import MetastoreUnavailable
@@ -354,3 +358,9 @@ async def _ensure_root_account(settings: ProcessSettings, owner: Metastore) -> N
             settings.root_access_key,
             root.access_keys[0],
         )
+        directory, key = Path(settings.directory), root.access_keys[0]
+        secret = (await read_root_keys(owner, metadata.credentials)).get(key)
+        # An old backup restores a file with retired keys. Keys from the environment have no file.
+        with contextlib.suppress(ConfigError, OSError):
+            if secret and load_credentials(directory).access_key == settings.root_access_key:
+                write_credentials(directory / "credentials.json", Credentials(key, Secret(secret)))

@@ -21,6 +21,13 @@ async def has_snapshot(store: StoreProcess) -> bool:
         return await has_keys(metastore, keys.SNAPSHOT_PARTS)
 
 
+def damage(found) -> bytes:
+    if found.key == keys.account(keys.ROOT_ACCOUNT_ID):
+        # Its last field can change, so a snapshot would not prove that field's value.
+        return bytes(found.value[:-2] + b"\xc1" + found.value[-1:])
+    return bytes(found.value[:-1])
+
+
 async def damage_vital_records(store: StoreProcess) -> list[bytes]:
     owner = SqliteMetastore(str(store.directory / "metadata" / "metadata.sqlite"), SystemClock())
     try:
@@ -34,7 +41,7 @@ async def damage_vital_records(store: StoreProcess) -> list[bytes]:
             keys.access_key(store.credentials[0]),
         ]
         found = filter(None, await owner.get_many(vital))
-        await owner.txn(Txn((), tuple(Put(kv.key, kv.value[:-1]) for kv in found)))
+        await owner.txn(Txn((), tuple(Put(kv.key, damage(kv)) for kv in found)))
         return vital
     finally:
         await owner.close()

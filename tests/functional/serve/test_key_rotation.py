@@ -3,12 +3,14 @@
 import asyncio
 import json
 import shutil
+from contextlib import closing
 
 import pytest
 
+from ops.rebuild.backup_file import BackupFile
 from ops.rebuild.targets import connect_store
 from tests.support.cluster_clients import BUCKET, Clients, check_all, put_all_sizes
-from tests.support.ldap_store import problem_codes
+from tests.support.minio_admin import AdminApi
 from tests.support.rotations import (
     client_at,
     find_secrets_opened_by,
@@ -18,7 +20,7 @@ from tests.support.rotations import (
     run_secrets,
     session_keys,
 )
-from tests.support.store_process import served_until_killed
+from tests.support.store_process import served, served_until_killed
 from tests.support.waiting import eventually
 
 OPTIONS = ("--workers", "1", "--encrypt-at-rest")
@@ -96,17 +98,17 @@ def test_rotation_after_a_leak_survives_a_kill_in_each_phase(tmp_path):
         old, old_root = (store.directory / "cluster.key").read_bytes(), store.credentials
         assert is_accepted(store.endpoint, forge_root_session(old))
         store.client().create_bucket(Bucket=BUCKET)
-        words, digests, kills = (
-            ("rotate-cluster-key", "--leaked", "--export", tmp_path / "new.key"),
-            {},
-            0,
-        )
+        words = "rotate-cluster-key", "--leaked", "--export", tmp_path / "new.key"
+        digests, kills = dict[str, str](), 0
         for _ in iter_interruptions(store.directory, *words):
             kills += 1
-            assert "rotation_unfinished" in problem_codes(store)
+            assert "rotation_unfinished" in store.run_admin("status", "--json").stdout
             digests |= put_all_sizes(store.client(), str(kills))
             crash(store)
-        assert (kills, "rotation_unfinished" in problem_codes(store)) == (3, False)
+        assert (kills, "rotation_unfinished" in store.run_admin("status", "--json").stdout) == (
+            3,
+            False,
+        )
         store.kill()
         shutil.rmtree(store.directory / "metadata")
         (store.directory / "cluster.key").unlink()
@@ -114,6 +116,28 @@ def test_rotation_after_a_leak_survives_a_kill_in_each_phase(tmp_path):
         check_all(store.client(), digests)
         assert not is_accepted(store.endpoint, forge_root_session(old))
         assert not is_accepted(store.endpoint, old_root)
+
+
+@pytest.mark.faults
+def test_neither_a_new_backup_nor_an_old_file_keeps_the_leaked_root_key(tmp_path):
+    constants = {"ops.keeper.metadata_snapshots.FLUSH_DELAY_SECONDS_MAX": 10.0}
+    with served(tmp_path / "store", OPTIONS, constants=constants) as store:
+        file, (leaked, _) = store.directory / "credentials.json", store.credentials
+        old, backup = file.read_bytes(), ("backup", "create", "--dir", str(store.directory))
+        eventually(lambda: store.run_admin(*backup, str(tmp_path / "before")).exit_code == 0, 60)
+        run_secrets(store.directory, "rotate-cluster-key", "--leaked", "--export", tmp_path / "key")
+        store.admin(*backup, str(tmp_path / "after"))
+        with closing(BackupFile(tmp_path / "after")) as saved:
+            records = dict(change for part in saved.changes() for change in part)
+        assert [
+            bool(records.get(f"k/{key}".encode())) for key in (leaked, store.credentials[0])
+        ] == [False, True]
+
+        AdminApi(store.endpoint, *store.credentials).add_user(leaked, "takes-the-retired-id")
+        file.write_bytes(old)
+        crash(store)
+        assert is_accepted(store.endpoint, store.credentials)
+        assert f"AWS_ACCESS_KEY_ID={store.credentials[0]}" in store.output
 
 
 def test_retired_root_keys_do_not_return_with_an_old_configuration(tmp_path):

@@ -138,7 +138,9 @@ class CredentialSet:
             self.cookies[machine] = httpx.post(
                 f"{consoles[machine]}/login", data=form, trust_env=False, verify=False, timeout=60
             ).cookies
-            self.tokens[machine] = new_token(directory, directory.settings())
+            settings = directory.settings()
+            assert settings is not None
+            self.tokens[machine] = new_token(directory, settings)
 
     def _create_user(self, suffix):
         return self.iam.create_user(UserName=self.name + suffix)["User"]["UserName"]

@@ -10,6 +10,7 @@ import pytest
 from ops.cli.admin.cluster_gateway import read_root_credentials
 from ops.console.store import StoreEndpoints
 from ops.machine.directory import MachineDirectory
+from ops.machine.joining import JoinDeferred, JoinRequest, request_join
 from ops.store.session import cluster_session
 from tests.functional.console_server import console_at
 from tests.functional.openid_provider import openid_provider
@@ -29,6 +30,7 @@ from tests.support.rotations import (
     session_keys,
 )
 from tests.support.store_process import CLEAN_ENVIRONMENT
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.faults
 
@@ -99,6 +101,28 @@ def rotate_root_keys(given):
     run_secrets(given.here.state, "rotate-root-keys", "--finish")
 
 
+def lock_out_while_another_machine_is_off(given):
+    words, other = ("lock-out", "m1", "--export", given.folder / "new.key"), given.machines[2]
+    other.kill()
+    eventually(
+        lambda: (
+            "new keys" in run_secrets(given.here.state, *words, "--wait", "5s", status=1).output
+        ),
+        120,
+    )
+    assert not is_accepted(given.here.url, given.root)
+    other.up()
+
+    def is_join_deferred():
+        with pytest.raises((OSError, JoinDeferred)) as raised:
+            request_join(given.tokens[other], JoinRequest(name="new", address="127.0.0.1"))
+        return "leaked" in str(raised.value)
+
+    eventually(is_join_deferred, 120)
+    run_secrets(given.here.state, *words)
+    other.await_output("ready http://")
+
+
 KEY = "key url cookie session service-account minio-session"
 REVOKED_KEY = f"{KEY} role-session chained-session"
 ROOT = "root root-admin root-session"
@@ -126,7 +150,7 @@ REVOCATIONS = {
     "rotate-root": (rotate_root_keys, ROOT),
     "rotate-key": (replace_key("rotate-cluster-key"), CLUSTER_KEY),
     "leak": (replace_key("rotate-cluster-key", "--leaked"), LEAK),
-    "lock-out": (replace_key("lock-out", "m1"), f"{LEAK} machine-certificate"),
+    "lock-out": (lock_out_while_another_machine_is_off, f"{LEAK} machine-certificate"),
 }
 """Each way of taking access away, and the credentials that it ends. All others must keep working."""
 DOCUMENTED_SECONDS = 5
@@ -184,6 +208,10 @@ def test_each_revocation_ends_its_credentials_on_every_machine(cluster, machines
         shutil.rmtree(stolen.state)
         stolen.up("--join", here.invite()).await_output("ready http://")
         cluster.objects.check(machines)
+        again = run_secrets(
+            here.state, "lock-out", "m1", "--export", given.folder / "new.key", status=1
+        )
+        assert "joined again" in again.output
 
 
 async def find_opened_secrets(machine, cluster_key):

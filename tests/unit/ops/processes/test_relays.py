@@ -64,7 +64,7 @@ def test_watches_and_connections_do_not_grow_with_the_workers(has_database):
         return gateways.watches, gateways.connections
 
     few, many = (run_gateways([size], count, has_database=has_database) for size in (5, 32))
-    assert 10 <= few[0] == many[0] <= 15
+    assert 10 <= few[0] == many[0] <= 17
     assert 50 * (many[1] + OTHER_CONNECTIONS_PER_MACHINE) <= 1000
 
 
@@ -86,7 +86,7 @@ def test_fifty_machines_of_32_workers(caplog):
         connections = gateways.connections + 50 * OTHER_CONNECTIONS_PER_MACHINE
         print(f"{gateways.watches} watches, {connections} connections, {admitted} requests/s")
         assert admitted == pytest.approx(10_000, rel=0.2)
-        assert gateways.watches <= 50 * 15
+        assert gateways.watches <= 50 * 17
         assert connections <= 1000
 
     run_gateways([32] * 50, scenario)

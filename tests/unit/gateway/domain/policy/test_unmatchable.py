@@ -46,6 +46,8 @@ CASES: dict[str, list[dict[str, Any]]] = {
     "unmatchable_resource": [
         {"Resource": "arn:aws:s3:us-east-1::b/*"},
         {"Resource": "arn:minio:s3:::b/*", "Action": "*"},
+        {"Resource": "arn:aws:s3:::b/*", "Action": "iam:DeleteUser"},
+        {"Resource": "arn:aws:iam::00000000000:user/a", "Action": "iam:DeleteUser"},
         {"Effect": "Allow", "Resource": None, "NotResource": "arn:aws-cn:s3:::b/*"},
     ],
     "needs_object_resource": [{"Action": "s3:DeleteObject", "Resource": "arn:aws:s3:::b"}],

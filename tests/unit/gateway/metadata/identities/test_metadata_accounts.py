@@ -68,7 +68,7 @@ def test_malformed_account_fields_are_rejected(given: dict[str, str]) -> None:
 
     async def main() -> None:
         with pytest.raises(AccountInvalid):
-            await rig.metadata.accounts.create(**given)
+            await rig.metadata.accounts.create(by=None, **given)
 
     asyncio.run(main())
 

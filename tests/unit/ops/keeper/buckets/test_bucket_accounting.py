@@ -583,7 +583,7 @@ async def test_untrusted_count_is_not_continued(cause: str) -> None:
     await rig.job.close()
     (published,) = await rig.memory.get_many([key])
     assert published is not None
-    cluster = membership.encode(membership.cluster_record(b"id", 2, b"key"))
+    cluster = membership.encode(membership.cluster_record(b"id", 2, bytes(32)))
     old_format = msgspec.msgpack.encode(msgspec.msgpack.decode(published.value[1:])[:10])
     writes = {
         "incarnation": (Put(membership.CLUSTER, cluster),),
