@@ -359,8 +359,10 @@ class _Connection(asyncio.Protocol):
         self._close_if_done()
 
     def _close_if_done(self) -> None:
-        if self._retired and not self._calls and self._transport is not None:
-            self._transport.close()
+        # A TLS transport of asyncio that was closed twice cannot be aborted any more.
+        transport = self._transport
+        if self._retired and not self._calls and transport and not transport.is_closing():
+            transport.close()
 
     def _expire(self, call: _Call) -> None:
         if call.future.done():
