@@ -67,8 +67,17 @@ class Ds389Server(LdapServer):
         template = re.sub(r"\n\n(?:\n|#.*\n)+", "\n\n", template)  # the server's parser is strict
         config = re.sub(r"%(\w+)%", lambda found: str(values.get(found[1], home)), template)
         (home / "dse.ldif").write_text(config.replace("dn: cn=config\n", _SETTINGS, 1))
+        # Without `-i`, the server takes /dev/null as its PID file, and makes it read-only.
         self.process = process = subprocess.Popen(
-            [find_program("ns-slapd") or "", "-D", home, "-d", _ERRORS_LOG_LEVEL]
+            [
+                find_program("ns-slapd") or "",
+                "-D",
+                home,
+                "-i",
+                home / "pid",
+                "-d",
+                _ERRORS_LOG_LEVEL,
+            ]
         )
         eventually(lambda: process.poll() is not None or is_listening(self._ports[1]), 60)
         assert process.poll() is None, "ns-slapd did not start"
