@@ -140,7 +140,7 @@ def test_lost_dir_is_recovered_from_a_copy_of_the_key_and_drives_at_other_paths(
 
     store.directory.mkdir()
     (store.directory / "cluster.key").write_bytes(bytes(32))
-    assert "use the store's original key" in startup_error(store)
+    assert "use the store's newest key" in startup_error(store)
     (store.directory / "cluster.key").write_bytes(key)
     store.start()
     assert store.credentials != credentials

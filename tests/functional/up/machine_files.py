@@ -45,6 +45,7 @@ OWN_KINDS = (
     Kind("certificate", r"tls/tls\.crt"),
     Kind("certificate's key", r"tls/tls\.key"),
     Kind("etcd's certificate", r"tls/etcd\.(crt|link)", all_of),
+    Kind("CAs that etcd has read", r"tls/etcd-ca\.crt", all_of),
     Kind("crash record", r"etcd/member/last-crash\.json", all_of, create=_leave_crash_record),
     Kind("replaced member", r"etcd/removed-\d+/.+", all_of, create=_leave_replaced_member),
     Kind("invitation", r"invitations/[0-9a-f]{64}", all_of),

@@ -32,7 +32,7 @@ from tests.support.rotations import (
 from tests.support.store_process import CLEAN_ENVIRONMENT
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.faults, pytest.mark.timeout(900)]
 
 
 def test_planned_rotations_fail_no_request_and_end_the_old_keys(cluster, machines, tmp_path):
@@ -167,7 +167,6 @@ def assert_rejected_in_time(given, machines, expected):
 
 
 @needs_slapd
-@pytest.mark.timeout(900)
 def test_each_revocation_ends_its_credentials_on_every_machine(cluster, machines, tmp_path):
     stolen, *staying = machines
     here = staying[0]
