@@ -12,7 +12,11 @@ from placement.key_chain import (
     includes_key,
     is_intact_key,
 )
-from placement.runtime.user_files import UserFileError, read_binary_file, read_key_file
+from placement.runtime.user_files import (
+    UserFileError,
+    parse_key_file,
+    read_binary_file,
+)
 from placement.runtime.user_text import TextError, decode_text
 
 
@@ -30,11 +34,11 @@ def read_cluster_key(path: Path) -> bytes:
 
 
 def _read_key(path: Path) -> bytes:
-    line = b""
+    data, line = read_binary_file(path), b""
     with suppress(TextError):  # a store's first key is binary
-        line = "".join(decode_text(read_binary_file(path)).split()).encode() + b"\n"
+        line = "".join(decode_text(data).split()).encode() + b"\n"
     if not line.startswith(CHAIN_PREFIX):
-        return read_key_file(path, KEY_SIZE_BYTES)
+        return parse_key_file(path, data, KEY_SIZE_BYTES)
     if not is_intact_key(line):
         raise UserFileError(path, "the key is incomplete or damaged. Copy the whole line again")
     return line
@@ -46,7 +50,8 @@ def reread_cluster_key(file: str, known: bytes) -> bytes:
     A process keeps working with the known key if its file is lost, damaged or rolled back.
     """
     with suppress(UserFileError):
-        found = read_cluster_key(Path(file)) if file else known
+        # A pipe can be read only once, and opening it again could block.
+        found = read_cluster_key(Path(file)) if os.path.isfile(file) else known
         # An abandoned rotation may have left a key in `known` that its successor does not include.
         if includes_key(found, decode_keys(known)[0]) and not includes_key(known, found):
             return found

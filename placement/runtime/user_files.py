@@ -81,7 +81,11 @@ def read_key_file(path: str | Path, size_bytes: int) -> bytes:
     A file of that size is the key, whatever its bytes look like. Any other file must be one line
     of `size_bytes` ASCII characters, to which an editor added a line end or its own encoding.
     """
-    data = read_binary_file(path)
+    return parse_key_file(path, read_binary_file(path), size_bytes)
+
+
+def parse_key_file(path: str | Path, data: bytes, size_bytes: int) -> bytes:
+    """Return the key in the content of a key file. Raises UserFileError."""
     if len(data) == size_bytes:
         return data
     with suppress(TextError):

@@ -1,10 +1,12 @@
 """Which cluster keys authenticate, and what that does to open connections."""
 
 import asyncio
+import os
+import threading
 
 import pytest
 
-from ops.store.key_file import read_cluster_key
+from ops.store.key_file import read_cluster_key, reread_cluster_key
 from placement.errors import PeerUnavailable
 from placement.key_chain import KeyChain, KeyUse, decode_keys, encode_keys, is_intact_key, key_id
 from placement.rpc.client import RpcClient
@@ -70,3 +72,10 @@ async def test_switch_closes_only_the_connections_without_the_new_key():
         for one in (kept, cut, server):
             await one.close()
     assert not member.listeners
+
+
+def test_key_from_a_pipe_is_read_only_once(tmp_path):
+    os.mkfifo(pipe := tmp_path / "key")
+    threading.Thread(target=pipe.write_bytes, args=(A,), daemon=True).start()
+    assert read_cluster_key(pipe) == A
+    assert reread_cluster_key(str(pipe), A) == A
