@@ -5,20 +5,20 @@ import contextlib
 import math
 import shutil
 from collections.abc import Callable, Sequence
-from pathlib import Path
 
 import msgspec
 
 from ops.admin.drives.edits import require_empty
 from ops.admin.drives.service import DriveService
 from ops.admin.drives.views import DriveView, cluster_drives
+from ops.config.serve import DriveSetting
 from ops.errors import OperationFailed, convert_errors
 from ops.machine.agent import delete_machine_record
 from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd.membership import next_member_to_remove, voter_urls
 from ops.machine.peers import OfflineMachines
 from ops.store.clients import Clients
-from ops.store.drive_secrets import SECRETS_NAME
+from ops.store.drive_secrets import delete_secrets
 from ops.store.map_store import MapStore
 from ops.store.session import cluster_session
 from placement.cluster_map import DriveState
@@ -83,8 +83,6 @@ def _erase_keys(directory: MachineDirectory, settings: MachineSettings) -> None:
     for file in (directory.cluster_key, directory.spare, directory.credentials):
         for copy in sorted(directory.path.glob(f"{file.name}*")):
             copy.unlink()
-    for drive in settings.drives:  # `serve --key-on-drives` may have left a copy
-        Path(drive, SECRETS_NAME).unlink(missing_ok=True)
     for subdirectory in (directory.key.parent, directory.invitations):
         if subdirectory.exists():
             shutil.rmtree(subdirectory)
@@ -110,6 +108,11 @@ async def _remove_machine(
         await _hand_over_etcd(clients, membership, leaving, directory, settings, report)
         directory.mark_left()
         await _await_exit(directory)
+        # `serve --key-on-drives` may have left copies of the keys.
+        assert clients.member is not None
+        drives = [DriveSetting(path, may_adopt=False) for path in settings.drives]
+        if failed := delete_secrets(drives, clients.member.record.cluster_id):
+            report(f"warning: a copy of the keys may remain on {', '.join(failed)}")
         await delete_machine_record(membership, own.name)
 
 
