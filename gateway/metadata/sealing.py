@@ -11,10 +11,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from gateway.metadata.errors import SecretDecryptionFailed
 from placement.errors import MetastoreUnavailable
-from placement.key_chain import (
-    KeyChain,
-    as_key_chain,
-)
+from placement.key_chain import KeyChain, as_key_chain
 from placement.runtime.clock import Randomness
 
 NONCE_SIZE_BYTES = 12

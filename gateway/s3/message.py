@@ -135,7 +135,7 @@ class LdapCaller(msgspec.Struct, frozen=True):
 
 
 class Provenance(msgspec.Struct, frozen=True):
-    """What was true when a credential was issued.
+    """A credential's revocation count and grants at the time of its issue.
 
     `revocations` is how often the requester's access key had been revoked. `grant_ids` are the
     holder's grants of admin rights, and `person` names a holder from OpenID Connect.

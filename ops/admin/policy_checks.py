@@ -8,7 +8,7 @@ from gateway.domain.identity import iam
 from gateway.domain.policy.document import read_policy
 from gateway.domain.policy.errors import Problem
 from gateway.domain.policy.spelling import describe_misspelled_action, find_ineffective_restrictions
-from gateway.domain.policy.unmatchable import StoreFacts
+from gateway.domain.policy.unmatchable import StoreContext
 from gateway.metadata import keys
 from gateway.metadata.identities.identities import Identities
 from gateway.metadata.identities.policies import unpack_policy
@@ -47,10 +47,10 @@ async def check_stored_policies(
     """Check the policies of all accounts and buckets. One that cannot be read is a finding too."""
     findings = PolicyFindings([], [])
     try:
-        facts = StoreFacts(await list_account_ids(metadata.accounts), may_lack_tls_version)
+        context = StoreContext(await list_account_ids(metadata.accounts), may_lack_tls_version)
         async for stored in _iter_policies(metadata):
             try:
-                await _check_policy(metadata.identities, stored, facts, findings)
+                await _check_policy(metadata.identities, stored, context, findings)
             except ValueError as error:
                 findings.certain.append(f"{stored.label} cannot be checked: {error}")
             await asyncio.sleep(0)  # health checks share this event loop
@@ -60,7 +60,7 @@ async def check_stored_policies(
 
 
 async def _check_policy(
-    identities: Identities, stored: _StoredPolicy, facts: StoreFacts, findings: PolicyFindings
+    identities: Identities, stored: _StoredPolicy, context: StoreContext, findings: PolicyFindings
 ) -> None:
     original = unpack_policy(stored.minio_document or stored.document)
     if problem := describe_misspelled_action(original.decode()):
@@ -71,7 +71,7 @@ async def _check_policy(
     policy = read_policy(
         text, with_principals=stored.principals is not None, with_resources=stored.has_resources
     )
-    for error in find_ineffective_restrictions(policy, facts):
+    for error in find_ineffective_restrictions(policy, context):
         is_certain = error.fault is None or error.fault.problem is not Problem.TLS_VERSION_UNKNOWN
         found = findings.certain if is_certain else findings.possible
         found.append(f"{stored.label}: {describe_policy_error(error)}")

@@ -144,12 +144,12 @@ class JoinServer:
     async def _respond(self, request: JoinRequest) -> JoinResponse:
         directory, settings = self._directory, self._directory.settings()
         assert settings is not None
-        ca_certificate = directory.ca_certificate.read_bytes()
         try:
             if request.new_cluster_key or request.new_authority_key:
                 await self._install(request)
                 return JoinResponse(is_installed=True)
             if not request.secret:
+                ca_certificate = directory.ca_certificate.read_bytes()
                 return JoinResponse(authority=ca_certificate, now_ns=self._clock.now_ns())
             machine = f"{request.name} ({request.address})"
             check_token(directory.invitations, request.secret, machine, self._clock.now_ns())

@@ -33,9 +33,7 @@ from ops.store.directory import (
 )
 from ops.store.session import cluster_session
 from placement.errors import MetastoreUnavailable, PeerUnavailable
-from placement.key_chain import (
-    KeyChain,
-)
+from placement.key_chain import KeyChain
 from placement.membership.view import MembershipView
 from placement.metastore.sqlite.store import SqliteMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness

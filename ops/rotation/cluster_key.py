@@ -138,7 +138,7 @@ async def _begin(
 
 
 def _write_draft(context: RotationContext, export: Path, cluster_key: bytes) -> Path:
-    directory = context.machine.path if context.machine else context.serve_directory
+    directory = context.directory
     if directory is not None and export.resolve().is_relative_to(directory.resolve()):
         raise OperationFailed(
             f"{export} would be lost together with {directory}: name a file elsewhere"

@@ -80,7 +80,7 @@ async def find_processes_without_key(context: RotationContext, wanted_id: str) -
     if clients.member is None:
         return []
 
-    async def ask(name: str) -> list[str]:
+    async def query_node(name: str) -> list[str]:
         try:
             node = cast("RemoteNodeClient", clients.live_nodes[name])
             stats = msgspec.convert(await node.stats(), _KeyStats)
@@ -93,4 +93,6 @@ async def find_processes_without_key(context: RotationContext, wanted_id: str) -
     if context.machine is None:  # otherwise the agents have confirmed each machine's file
         drives = clients.topology.map.drives
         names |= {one.node for one in drives if one.state is not DriveState.OUT or one.is_auto_out}
-    return sorted({reason for found in await gather_all(map(ask, names)) for reason in found})
+    return sorted(
+        {reason for found in await gather_all(map(query_node, names)) for reason in found}
+    )

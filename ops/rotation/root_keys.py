@@ -38,7 +38,7 @@ async def save_newest_root_key(context: RotationContext, factory: CredentialFact
         iter((await read_root_keys(context.clients.metastore, factory)).items())
     )
     newest = Credentials(access_key, Secret(secret))
-    directory = context.machine.path if context.machine else context.serve_directory
+    directory = context.directory
     if directory is not None and (file := directory / "credentials.json").exists():
         with as_directory_owner(directory):
             write_credentials(file, newest)

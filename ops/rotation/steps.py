@@ -16,7 +16,7 @@ from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.interface import DeleteRange, Put, Txn, key_unchanged_condition
 
 RETRY_SECONDS = 0.5
-_REASONS_SHOWN_MAX = 5
+_REASONS_IN_MESSAGE_MAX = 5
 
 
 class NotYet(Exception):
@@ -32,6 +32,10 @@ class RotationContext:
     machine: MachineDirectory | None
     report: Callable[[str], None]
     wait_seconds: float
+
+    @property
+    def directory(self) -> Path | None:
+        return self.machine.path if self.machine else self.serve_directory
 
     @property
     def etcd(self) -> EtcdMetastore:
@@ -64,7 +68,7 @@ class RotationContext:
                 deadline, reported = clock.monotonic() + self.wait_seconds, ""
                 continue
             except NotYet as missing:
-                reason = join_truncated_names(missing.args, _REASONS_SHOWN_MAX)
+                reason = join_truncated_names(missing.args, _REASONS_IN_MESSAGE_MAX)
             except (MetastoreUnavailable, OutcomeUnknown, TooMuchContention) as error:
                 reason = f"the metadata is unavailable ({error})"
             if clock.monotonic() > deadline:

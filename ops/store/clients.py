@@ -30,9 +30,7 @@ from ops.store.metadata_wait import wait_for_metadata
 from ops.store.time.clock import MachineClocks, StoreClock
 from placement.codec import codec_for
 from placement.errors import MetastoreUnavailable
-from placement.key_chain import (
-    KeyChain,
-)
+from placement.key_chain import KeyChain
 from placement.membership.movable_records import EtcdOrPostgresMetastore
 from placement.membership.records import ClusterRecord, NodeRecord
 from placement.membership.view import MembershipView

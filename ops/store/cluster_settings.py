@@ -20,9 +20,7 @@ from ops.store.database_records import ClusterPostgresMetastore, open_database
 from ops.store.key_file import read_cluster_key, reread_cluster_key
 from ops.store.key_follower import KeyFollower
 from placement.errors import MetastoreDenied, MetastoreUnavailable
-from placement.key_chain import (
-    KeyChain,
-)
+from placement.key_chain import KeyChain
 from placement.membership.movable_records import ClusterMetastore, EtcdOrPostgresMetastore
 from placement.membership.records import (
     CLUSTER,

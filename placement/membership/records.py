@@ -30,10 +30,7 @@ import msgspec
 
 from placement.errors import MetastoreUnavailable, PlacementError
 from placement.ids import DriveId, Slot
-from placement.key_chain import (
-    decode_keys,
-    is_intact_key,
-)
+from placement.key_chain import decode_keys, is_intact_key
 from placement.metastore.interface import (
     Compare,
     Metastore,

@@ -18,10 +18,7 @@ from functools import partial, reduce
 
 from placement.buffer import Buffer
 from placement.errors import ProtocolError
-from placement.key_chain import (
-    KeyChain,
-    as_key_chain,
-)
+from placement.key_chain import KeyChain, as_key_chain
 from placement.rpc.frames import (
     AUTHENTICATION_FEATURE,
     HANDSHAKE_FRAME_SIZE_BYTES_MAX,

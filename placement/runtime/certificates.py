@@ -19,7 +19,7 @@ class LoadedCertificate(msgspec.Struct, frozen=True, order=True):
 
 
 class LoadedFile(msgspec.Struct, frozen=True, order=True):
-    """What a process uses from a file, which may have changed since.
+    """The certificates that a process uses from a file, which may have changed since.
 
     `certificates` are those that expire first, in that order. `is_ca` means that they verify peers,
     and are not presented to them. `reload_error` says why the file's current contents are not in use.

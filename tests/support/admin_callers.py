@@ -32,8 +32,8 @@ def send_as(
 
 def rights_of(store: StoreProcess, credentials: Sequence[str]) -> str:
     """Return "administrator", "observer", or the reason why the credentials are rejected."""
-    answer = send_as(store, credentials, "GET", "/api/v1/caller").json()
-    return str(answer.get("rights") or answer["reason"])
+    response = send_as(store, credentials, "GET", "/api/v1/caller").json()
+    return str(response.get("rights") or response["reason"])
 
 
 def credentials_in(result: Mapping[str, str]) -> tuple[str, ...]:

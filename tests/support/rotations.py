@@ -4,7 +4,6 @@ from contextlib import suppress
 from unittest.mock import patch
 
 import msgspec
-from botocore.config import Config
 from botocore.exceptions import ClientError
 from typer.testing import CliRunner
 
@@ -18,7 +17,8 @@ from ops.cli.admin.main import admin
 from ops.rotation.steps import RotationContext
 from placement.metastore.interface import Range
 from placement.runtime.clock import SystemClock, SystemRandomness
-from tests.support.aws_session import SESSION
+from tests.support.admin_callers import credentials_in
+from tests.support.ldap_store import client_for
 
 
 class Interrupted(Exception):
@@ -58,22 +58,12 @@ def iter_interruptions(directory, *words):
             yield
 
 
-def client_at(url, service, access_key, secret_key, token=None):
-    return SESSION.client(
-        service,
-        endpoint_url=url,
-        aws_access_key_id=access_key,
-        aws_secret_access_key=secret_key,
-        aws_session_token=token,
-        region_name="us-east-1",
-        config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}),
-    )
+def client_at(url, service, *keys):
+    return client_for(url, keys, service)
 
 
 def session_keys(response):
-    return tuple(
-        response["Credentials"][name] for name in ("AccessKeyId", "SecretAccessKey", "SessionToken")
-    )
+    return credentials_in(response["Credentials"])
 
 
 def is_accepted(url, keys):

@@ -22,7 +22,7 @@ from gateway.domain.policy.errors import (
     Problem,
     attribute_errors_to_statement,
 )
-from gateway.domain.policy.unmatchable import StoreFacts, find_unmatchable_parts
+from gateway.domain.policy.unmatchable import StoreContext, find_unmatchable_parts
 from gateway.domain.policy.wildcards import Pattern, resolve_no_variables
 
 _ACTIONS: Final = {
@@ -37,7 +37,7 @@ _ACTION_LENGTH_MAX: Final = 128
 
 
 def find_ineffective_restrictions(
-    policy: Policy, facts: StoreFacts | None = None
+    policy: Policy, context: StoreContext | None = None
 ) -> Iterator[MalformedPolicy]:
     """Yield an error for each principal, resource and condition that is meant to restrict, and cannot."""
     for number, statement in enumerate(policy.statements, 1):
@@ -45,7 +45,7 @@ def find_ineffective_restrictions(
             continue
         matches, negates = statement.actions.matches, statement.negates_actions
         if actions := [each for each in _ACTIONS.values() if matches(each) is not negates]:
-            for fault in find_unmatchable_parts(policy, statement, actions, facts):
+            for fault in find_unmatchable_parts(policy, statement, actions, context):
                 error = MalformedPolicy(fault.problem, fault=fault)
                 error.statement, error.sid = number, statement.sid
                 yield error

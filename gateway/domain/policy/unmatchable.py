@@ -51,10 +51,10 @@ _CALLER_ARN: Final = re.compile(
 )
 
 
-class StoreFacts(NamedTuple):
-    """What only the store knows. `accounts` holds the ID and the canonical ID of each account.
+class StoreContext(NamedTuple):
+    """The store's state for a policy check. `accounts` holds the ID and the canonical ID of each account.
 
-    A policy that is checked with these facts must name only deleted principals by their unique IDs.
+    A policy that is checked with this context must name only deleted principals by their unique IDs.
     """
 
     accounts: Collection[str]
@@ -62,7 +62,7 @@ class StoreFacts(NamedTuple):
 
 
 def find_unmatchable_parts(
-    policy: Policy, statement: Statement, actions: Sequence[str], facts: StoreFacts | None
+    policy: Policy, statement: Statement, actions: Sequence[str], context: StoreContext | None
 ) -> Iterator[Fault]:
     """Yield the restrictions of a statement that have no effect on the `actions` that it covers."""
     is_s3 = all(each.startswith("s3:") for each in actions)
@@ -78,9 +78,9 @@ def find_unmatchable_parts(
     if is_s3 and not statement.negates_resources and not policy.is_from_minio:
         yield from _check_resource_types(statement, actions)
     if statement.principals is not None and not statement.principals.negated:
-        yield from _check_principals(statement.principals, facts)
+        yield from _check_principals(statement.principals, context)
     for condition in statement.conditions:
-        yield from _check_condition(policy, condition, keys, facts)
+        yield from _check_condition(policy, condition, keys, context)
 
 
 def _check_arn(field: str, arn: str, actions: Sequence[str]) -> Iterator[Fault]:
@@ -101,21 +101,25 @@ def _check_resource_types(statement: Statement, actions: Sequence[str]) -> Itera
         yield Fault(Problem.NEEDS_BUCKET_RESOURCE, "Resource", actions[0])
 
 
-def _check_principals(principals: Principals, facts: StoreFacts | None) -> Iterator[Fault]:
+def _check_principals(principals: Principals, context: StoreContext | None) -> Iterator[Fault]:
     names = {arn for arn in principals.arns if _CALLER_ARN.fullmatch(arn) is None}
-    if facts is not None:
-        names |= principals.ids | principals.outside_accounts(facts.accounts)
+    if context is not None:
+        names |= principals.ids | principals.outside_accounts(context.accounts)
     for name in sorted(names):
         yield Fault(Problem.UNMATCHABLE_PRINCIPAL, "Principal", name)
 
 
 def _check_condition(
-    policy: Policy, condition: Condition, keys: Collection[str], facts: StoreFacts | None
+    policy: Policy, condition: Condition, keys: Collection[str], context: StoreContext | None
 ) -> Iterator[Fault]:
     field = f"Condition.{condition.operator}"
     if not condition.holds_without_value:
         yield from _check_key(policy, field, condition.key, keys)
-        if condition.key == "s3:tlsversion" and facts is not None and facts.may_lack_tls_version:
+        if (
+            condition.key == "s3:tlsversion"
+            and context is not None
+            and context.may_lack_tls_version
+        ):
             yield Fault(Problem.TLS_VERSION_UNKNOWN, field)
     if condition.negated or condition.null_operand is not None:
         return

@@ -31,7 +31,7 @@ class GranteeKind(StrEnum):
 
 
 class Grantee(Record, frozen=True, kw_only=True):
-    """Who has a grant. `subject` is a user's unique ID, a comparable DN, or `CLAIM=VALUE`."""
+    """The holder of a grant. `subject` is a user's unique ID, a comparable DN, or `CLAIM=VALUE`."""
 
     kind: GranteeKind
     subject: str

@@ -1,4 +1,4 @@
-"""What observers may request from the admin API. Everything that is not listed here is denied.
+"""Lists the admin API requests that observers may make. All others are denied.
 
 Nothing here may change the store or reveal a secret. That rules out copies of the metadata, and
 the URLs of destinations and remotes, which can contain tokens.

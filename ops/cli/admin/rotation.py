@@ -157,7 +157,7 @@ def _print_result(result: dict[str, Any], *, as_json: bool) -> None:
             if names
         ]
         lines.append(
-            "  any files that lay beside the key: TLS keys, Vault and audit log tokens, sign-in secrets"
+            "  any files stored with the key: TLS keys, Vault and audit log tokens, sign-in secrets"
         )
     print_outcome(result, "\n".join(lines), as_json=as_json)
 

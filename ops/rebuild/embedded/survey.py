@@ -104,9 +104,8 @@ def lock_and_inspect_drives(
     files = inspector.finish()
     found = {path: inspected for path, inspected in results.items() if inspected is not None}
     paths = {copy: path for path, one in found.items() if (copy := one.copy) is not None}
-    redundancy = _derive_log_redundancy(
-        [record for one in found.values() for record in one.records], drives
-    )
+    logged = [record for one in found.values() for record in one.records]
+    redundancy = _derive_log_redundancy(logged, drives)
     # A file with pages of different ages can look like another branch. It is rebuilt from the
     # drives as usual.
     if own is not None and (
@@ -115,7 +114,6 @@ def lock_and_inspect_drives(
     ):
         paths[own] = str(directory)
     try:
-        logged = [record for one in found.values() for record in one.records]
         _reject_retired_key(directory, cluster_id, cluster_key, logged)
         if not logged:
             is_disputed = isinstance(reconcile_copies(list(paths), redundancy), MetadataConflict)

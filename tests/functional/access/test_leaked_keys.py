@@ -81,8 +81,10 @@ def test_only_verified_requests_count_as_the_last_use(store):
     assert last_use(own, unused) == {"ServiceName": "N/A", "Region": "N/A"}
     assert outcome_of(last_use, iam=own, key=store.credentials) == "AccessDenied"
     account = store.admin("account", "create", "stranger")
-    stranger = client_for(store.endpoint, (account["access_key"], account["secret_key"]), "iam")
-    assert outcome_of(last_use, iam=stranger, key=used) == "NoSuchEntity"
+    other_account = client_for(
+        store.endpoint, (account["access_key"], account["secret_key"]), "iam"
+    )
+    assert outcome_of(last_use, iam=other_account, key=used) == "NoSuchEntity"
     root.delete_access_key(UserName="reader", AccessKeyId=used[0])
     assert store.admin("access-key", "show", used[0])["key"]["owner"] == arn
 

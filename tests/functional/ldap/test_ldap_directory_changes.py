@@ -185,7 +185,7 @@ def test_servers_are_used_in_order_unless_one_fails(
     assert sync(store)["recent"]["state"] == "disabled"
 
 
-def test_a_lockout_is_told_from_an_administrators_lock(
+def test_a_lockout_is_distinguished_from_an_administrators_lock(
     store: StoreProcess, first: LdapServer
 ) -> None:
     rules = {"pwdAttribute": "userPassword", "pwdLockout": "TRUE", "pwdMaxFailure": "2"}

@@ -10,7 +10,7 @@ from gateway.domain.policy.document import read_policy
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.policy.minio.translation import translate_identity_policy
 from gateway.domain.policy.spelling import find_ineffective_restrictions
-from gateway.domain.policy.unmatchable import StoreFacts
+from gateway.domain.policy.unmatchable import StoreContext
 from gateway.domain.policy.validation import validate_bucket_policy
 from gateway.iam import condition_keys as iam_keys
 from placement.cluster_map import NEWEST_FORMAT
@@ -25,12 +25,12 @@ def document(fields: dict[str, Any]) -> str:
     return json.dumps({"Version": version, "Statement": [given]})
 
 
-def problems(text: str, facts: StoreFacts | None = None) -> set[str]:
+def problems(text: str, context: StoreContext | None = None) -> set[str]:
     policy = read_policy(
         text.encode(), with_principals='"Principal"' in text, with_resources='Resource"' in text
     )
     return {
-        each.fault.problem for each in find_ineffective_restrictions(policy, facts) if each.fault
+        each.fault.problem for each in find_ineffective_restrictions(policy, context) if each.fault
     }
 
 
@@ -92,11 +92,11 @@ def test_each_kind_of_fault_is_found(problem: str) -> None:
 
 
 def test_some_faults_depend_on_the_store() -> None:
-    facts = StoreFacts({ACCOUNT}, may_lack_tls_version=True)
+    context = StoreContext({ACCOUNT}, may_lack_tls_version=True)
     for fields in (principal("1" * 12), when("s3:TlsVersion", "1.2", "NumericLessThan")):
         assert not problems(document(fields))
-        assert problems(document(fields), facts)
-    assert not problems(document(principal(ACCOUNT)), facts)
+        assert problems(document(fields), context)
+    assert not problems(document(principal(ACCOUNT)), context)
 
 
 def test_no_key_that_the_gateway_supplies_is_reported() -> None:
