@@ -28,6 +28,9 @@ from placement.runtime.user_files import UserFileError
 URL_DEFAULT: Final = "http://127.0.0.1:9001"
 TIMEOUT_SECONDS: Final = 30.0
 REGION = "us-east-1"
+_RELOAD_HINT = (
+    "Install a valid certificate and its key. Until then, a running store keeps the previous ones"
+)
 _BACKUP_PATH = "/api/v1/metadata-copy"
 _BACKUP_UNSUPPORTED_MESSAGE = (
     "runs an earlier release of Ostraka, which cannot create backups. For a cluster, run `etcdctl snapshot save FILE`"
@@ -184,7 +187,12 @@ def call(
     except ConnectionRefusedError as error:
         raise AdminRequestError(_connection_refused_text(admin), is_transient=True) from error
     except (OSError, http.client.HTTPException) as error:
-        raise AdminRequestError(f"{url} cannot be reached: {error}", is_transient=True) from error
+        message = f"{url} cannot be reached: {error}"
+        if admin.tls_cert and isinstance(error, ssl.SSLCertVerificationError):
+            message = (
+                f"{admin.tls_cert} does not verify {url}: {error.verify_message}. {_RELOAD_HINT}"
+            )
+        raise AdminRequestError(message, is_transient=True) from error
     if status == 404 and path == _BACKUP_PATH and b'"detail"' in content:
         raise AdminRequestError(f"{url} {_BACKUP_UNSUPPORTED_MESSAGE}")
     if status >= 300:
@@ -240,7 +248,7 @@ def connect(
         # The host name is not checked, because the certificate is for the name that clients use.
         context = client_context(TlsFiles(tls_cert), pinned=bool(tls_cert))
     except UserFileError as error:
-        raise AdminRequestError(f"the store's certificate {error}") from None
+        raise AdminRequestError(f"the store's certificate {error}. {_RELOAD_HINT}") from None
     return http.client.HTTPSConnection(address, timeout=timeout_seconds, context=context)
 
 

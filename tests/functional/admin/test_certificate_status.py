@@ -6,6 +6,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from ops.cli.admin.client import URL_DEFAULT, AdminRequestError, call
 from tests.support.doubles.certificates import certificate_for_loopback
 from tests.support.local_cluster import LocalCluster
 from tests.support.store_process import served
@@ -53,7 +54,11 @@ def test_a_failed_renewal_keeps_the_warning(
 
         assert codes() == ["certificate_expiring"]
         expiry, _ = metrics()
-        renewed.rename(certificate)
+        for content in (b"", renewed.read_bytes()):
+            certificate.write_bytes(content)
+            with pytest.raises(AdminRequestError, match="keeps the previous ones") as refused:
+                call(URL_DEFAULT, tmp_path / "store", "GET", "/api/v1/status")
+            assert str(certificate) in str(refused.value)
         assert codes() == ["certificate_reload_failed", "certificate_expiring"]
         assert metrics() == [expiry, 1]
         new_key.rename(key)
