@@ -8,6 +8,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import typer
 
 from ops.admin.metadata_copy import SnapshotPartData
@@ -80,10 +81,17 @@ def create(
     _print_summary(file, about, written, as_json=options.as_json)
 
 
+class _SnapshotIndex(BackupManifest, frozen=True, kw_only=True):
+    """The admin API's description of the drives' copy of the metadata."""
+
+    lacks_rotation: bool = False
+
+
 def _read_manifest(options: AdminOptions) -> BackupManifest:
     """Describe the drives' copy of the metadata, after waiting for it to include a recent rotation."""
     for _ in range(ROTATION_WAIT_SECONDS):
-        if not options.get(dict[str, object], "/api/v1/metadata-copy").get("lacks_rotation"):
+        index = options.get(_SnapshotIndex, "/api/v1/metadata-copy")
+        if not index.lacks_rotation:
             break
         time.sleep(1)
     else:
@@ -91,7 +99,7 @@ def _read_manifest(options: AdminOptions) -> BackupManifest:
             "warning: this backup may still hold keys that were replaced. Create another one later",
             err=True,
         )
-    return options.get(BackupManifest, "/api/v1/metadata-copy")
+    return msgspec.convert(index, BackupManifest, from_attributes=True)
 
 
 @backup_app.command()
