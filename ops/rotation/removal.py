@@ -2,13 +2,11 @@
 
 from collections.abc import Collection, Mapping
 
-from ops.admin.drives.out import map_with_drives_out
+from ops.admin.drives.service import DriveService
 from ops.errors import OperationFailed
 from ops.machine.agent import delete_machine_record
 from ops.rotation.steps import RotationContext
-from ops.store.map_store import MapStore
 from placement.map_changes import why_cannot_mark_out
-from placement.membership.drive_paths import release_drive_paths
 from placement.membership.records import read_machines
 from placement.membership.rotation import read_rotations
 
@@ -66,9 +64,7 @@ async def declare_drives_lost(context: RotationContext, machines: Collection[str
             f"`ostraka admin drive out {names}`"
         )
         return
-    if map_with_drives_out(clients.topology.map, lost) != clients.topology.map:
-        await MapStore(clients.metastore).change(lambda newest: map_with_drives_out(newest, lost))
-    await release_drive_paths(clients.membership, lost)
+    await DriveService(clients).retire_lost_drives(lost)
     context.report(
         f"the shards are being rebuilt. Afterwards, run `ostraka admin drive remove {names}`"
     )

@@ -213,17 +213,21 @@ class DriveService:
     async def _declare_out(
         self, names: Sequence[str], drives: Sequence[DriveView], *, dry_run: bool
     ) -> MapChangePlan:
-        """Declare the named drives permanently lost, and release their paths for new drives."""
+        """Declare the named drives permanently lost."""
         lost = [drive.drive for drive in find_lost_drives(drives, names)]
         stored = await self._stored_bytes(drives)
         plan = plan_declaring_drives_lost(self._clients.topology.map, drives, names, stored)
         if not dry_run:
-            maps = MapStore(self._clients.metastore)
-            current, _ = await maps.current()
-            if current is not None and map_with_drives_out(current, lost) != current:
-                await maps.change(lambda newest: map_with_drives_out(newest, lost))
-            await release_drive_paths(self._clients.membership, lost)
+            await self.retire_lost_drives(lost)
         return plan
+
+    async def retire_lost_drives(self, lost: Sequence[DriveId]) -> None:
+        """Mark drives as out, and release their paths for new drives. Raises MapChangeError."""
+        maps = MapStore(self._clients.metastore)
+        current, _ = await maps.current()
+        if current is not None and map_with_drives_out(current, lost) != current:
+            await maps.change(lambda newest: map_with_drives_out(newest, lost))
+        await release_drive_paths(self._clients.membership, lost)
 
     async def _simulate(self, request: DriveChange, drives: Sequence[DriveView]) -> ChangeResult:
         """Report the effect of one more machine (`grow`) or of losing drives (`lose`)."""
