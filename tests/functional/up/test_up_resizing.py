@@ -45,9 +45,12 @@ def test_drives_and_machines_are_added_and_removed_under_load(machines):
         new = [str(drive) for drive in (added, *newcomer.drives)]
         eventually(lambda: all(map(shards_by_path(first).get, new)), 180)
 
+        key_copy = leaver.drives[0] / "ostraka.key"  # as `serve --key-on-drives` leaves it
+        key_copy.write_text("{}")
         left = warm_start.run(["leave", "--dir", str(leaver.state)], CLEAN_ENVIRONMENT, 400)
         assert left.returncode == 0, left.stdout + left.stderr
         assert leaver.process.wait(60) == 0
+        assert not key_copy.exists()
         kept = {file.name for file in leaver.state.rglob("*") if file.is_file()}
         assert kept == {"machine.json", "state.json", "etcd.members", "etcd.members.json", "left"}
     staying = [first, third, newcomer]
