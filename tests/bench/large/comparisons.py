@@ -11,7 +11,7 @@ from ops.health.result import State
 from tests.bench._flood import encode_request
 from tests.bench.large import launcher, objects, usage
 from tests.bench.large.objects import BUCKET
-from tests.bench.large.preparation import confirm_recovery, running
+from tests.bench.large.preparation import confirm_recovery, running, wait_for_quiet_drives
 from tests.bench.large.store import BenchmarkFailed, Store
 from tests.bench.large.usage import CpuSeconds
 
@@ -102,6 +102,7 @@ def measure_requests(store: Store, workload: Workload) -> Turns:
     )
     # The sweep's first pass would fall into one of the cases. The step `idle` counts it.
     with running(store, {"ops.keeper.gc.sweep.FIRST_PASS_DELAY_SECONDS": 3600.0}):
+        wait_for_quiet_drives(store)
         for name, work, count in cases:
             work(count)
             rounds = []
@@ -121,6 +122,7 @@ def measure_idle(store: Store, workload: Workload) -> Turns:
     }
     with running(store, constants):
         store.wait_for("the first sweep", lambda s: s.jobs.sweep and s.jobs.sweep.passes)
+        wait_for_quiet_drives(store)
         yield None
         time.sleep(seconds / 8)
         before, until = usage.read_cpu(store), time.monotonic() + seconds

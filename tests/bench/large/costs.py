@@ -8,7 +8,11 @@ from typing import NamedTuple
 from ops.admin.status import StatusResponse
 from ops.health.result import State
 from tests.bench.large import objects, usage
-from tests.bench.large.preparation import running, wait_for_empty_garbage_queue
+from tests.bench.large.preparation import (
+    running,
+    wait_for_empty_garbage_queue,
+    wait_for_quiet_drives,
+)
 from tests.bench.large.results import Cost, Duration, Figure
 from tests.bench.large.store import Store
 from tests.bench.large.usage import CpuSeconds
@@ -47,6 +51,7 @@ def measure_garbage(store: Store) -> Iterator[Figure]:
     count = min(max(store.size // 10, 10_000), 100_000)
     with running(store):
         store.wait_for("the first sweep", lambda s: s.jobs.sweep and s.jobs.sweep.passes)
+        wait_for_quiet_drives(store)
         before, idle_until = usage.read_cpu(store), time.monotonic() + IDLE_SECONDS
         store.wait_for("an idle period", lambda _: time.monotonic() >= idle_until, POLL_SECONDS)
         idle_seconds = time.monotonic() - idle_until + IDLE_SECONDS
@@ -129,6 +134,7 @@ def replace_drive(store: Store) -> Rebuild:
 def measure_rebuild(store: Store) -> Iterator[Figure]:
     count = min(max(store.size // 10, 5000), 20_000)
     with running(store):
+        wait_for_quiet_drives(store)
         written = usage.scale(_write(store, count), 1000 / count)
         rebuild = replace_drive(store)
     used = usage.subtract(rebuild.rebuilt.cpu, rebuild.replaced.cpu)

@@ -1,5 +1,6 @@
 """Brings a kept store to its size, whatever an earlier step or an interrupted run has left."""
 
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from functools import partial
@@ -9,7 +10,7 @@ from ops.admin.status import StatusResponse
 from ops.health.result import State
 from placement.metastore.interface import Metastore, Range, prefix_end
 from placement.metastore.pages import has_keys
-from tests.bench.large import objects
+from tests.bench.large import objects, usage
 from tests.bench.large.objects import BUCKET
 from tests.bench.large.spare_drive import remove_spare_drive
 from tests.bench.large.store import Store
@@ -24,6 +25,8 @@ QUICK_GARBAGE = {
 }
 IDLE_GARBAGE_ENTRIES_MAX = 50
 """The canary keeps a few entries in the garbage queue."""
+QUIET_SECONDS = 10.0
+QUIET_CORE_SHARE_MAX = 0.1
 
 
 async def count_garbage(metastore: Metastore) -> int:
@@ -49,6 +52,19 @@ def is_settled(status: StatusResponse) -> bool:
         and (jobs.accounting and jobs.accounting.buckets and not jobs.accounting.reading)
         and (jobs.lifecycle and jobs.lifecycle.passes)
     )
+
+
+def wait_for_quiet_drives(store: Store) -> None:
+    """Wait until the drives have compacted what earlier steps have deleted. Status does not show that."""
+
+    def is_quiet(_: StatusResponse) -> bool:
+        before = usage.read_cpu(store)
+        time.sleep(QUIET_SECONDS)
+        used = usage.subtract(usage.read_cpu(store), before)
+        busiest = max(used[name] for name in used if usage.role_of(name) in ("node", "storage"))
+        return busiest < QUIET_CORE_SHARE_MAX * QUIET_SECONDS
+
+    store.wait_for("quiet drives", is_quiet)
 
 
 def put_lifecycle_rules(store: Store, *rules: Mapping[str, object]) -> None:
