@@ -295,12 +295,11 @@ class Accounts:
             once = await blob_groups.build_replay_guard_compares(
                 self._metastore, keys.tombstone_key(digits.encode())
             )
-            creation = self._create_txn(record, secret_key)
             key = self._credentials.new_key_record(access_key, digits, secret_key, "", 0)
             write = await build_key_write(self._metastore, self._credentials, by, key)
-            *others, _key_without_creator = creation.success
+            creation = self._create_txn(record, write.success)
             applied = await self._transactions.run(
-                Txn((*creation.compares, *once, *write.compares), (*others, *write.success))
+                Txn((*creation.compares, *once, *write.compares), creation.success)
             )
             if applied.succeeded:
                 return CreatedAccount(record, access_key, secret_key)
@@ -401,7 +400,8 @@ class Accounts:
                     )
             if account is None:
                 record = self._new_record(keys.ROOT_ACCOUNT_ID, "root", "", access_key)
-                txn = self._create_txn(record, secret_key)
+                key = self._credentials.put_access_key(access_key, record.account_id, secret_key)
+                txn = self._create_txn(record, [key])
             else:
                 record = decode(AccountRecord, account.value)
                 identity = await self.identity(access_key)
@@ -442,7 +442,7 @@ class Accounts:
             raise NoSuchAccount(f"no account {name_or_id}")
         return found.value.decode()
 
-    def _create_txn(self, record: AccountRecord, secret_key: str) -> Txn:
+    def _create_txn(self, record: AccountRecord, key_writes: Sequence[Operation]) -> Txn:
         (access_key,) = record.access_keys
         taken = (
             keys.account(record.account_id),
@@ -456,7 +456,7 @@ class Accounts:
                 Put(keys.account(record.account_id), encode(record)),
                 Put(keys.account_name_key(record.name), record.account_id.encode()),
                 Put(keys.account_canonical_id_key(record.canonical_id), record.account_id.encode()),
-                self._credentials.put_access_key(access_key, record.account_id, secret_key),
+                *key_writes,
             ),
         )
 
