@@ -6,7 +6,10 @@ from collections.abc import Iterable
 from importlib.metadata import Distribution, distributions
 from typing import Final
 
-_LICENSE_FILE: Final = re.compile(r"\.dist-info/.*(?:licen[sc]e|copying|notice)", re.IGNORECASE)
+_LICENSE_FILE: Final = re.compile(
+    r"\.dist-info/.*(?i:licen[sc]e|copying|notice)|^\w.*/(?:LICEN[SC]E|COPYING|NOTICE)[^/]*$"
+)
+"""Matches a package's own license files, and those beside the code that it vendors."""
 
 
 def find_declared_license(package: Distribution) -> str:

@@ -39,3 +39,9 @@ def test_the_notice_has_the_texts_and_omits_no_package(tmp_path: Path) -> None:
     (tmp_path / "METADATA").write_text("Name: unlicensed\nVersion: 1\n")
     with pytest.raises(ValueError, match="unlicensed"):
         render_notice([Distribution.at(tmp_path)])
+
+
+def test_the_notice_has_the_licenses_of_vendored_code_but_no_modules() -> None:
+    notice = render_notice(map(distribution, ("isal", "packaging")))
+    assert "==== isal/isa-l/LICENSE ====" in notice
+    assert ".py ====" not in notice
