@@ -177,8 +177,8 @@ class Console:
                 if is_script_request(request):
                     return PlainTextResponse(str(error), error.status)
                 return self._render_page(request, "error", error.status, error=error)
-            except CredentialsInvalid:
-                return _redirect_to_login(request, translate("login.credentials_invalid"))
+            except CredentialsInvalid as invalid:
+                return _redirect_to_login(request, translate(invalid.note_key))
             except ClientDisconnect:
                 return Response(status_code=400)  # The client is no longer there to read it.
             finally:

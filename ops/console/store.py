@@ -64,9 +64,9 @@ class ConsoleError(Exception):
 class CredentialsInvalid(Exception):
     """The store no longer accepts the session's credentials, so the user must sign in again."""
 
-    def __init__(self, error: ConsoleError) -> None:
+    def __init__(self, error: ConsoleError, note_key: str = "login.credentials_invalid") -> None:
         super().__init__(str(error))
-        self.error = error
+        self.error, self.note_key = error, note_key
 
 
 _INVALID_CREDENTIAL_CODES: Final = (
@@ -115,7 +115,7 @@ class StoreEndpoints:
 class StoreClient:
     """A client for the store that serves one browser request and must be closed afterward.
 
-    Every call can raise ConsoleError. All except admin requests can also raise CredentialsInvalid.
+    Every call can raise ConsoleError or CredentialsInvalid.
     """
 
     def __init__(
@@ -413,7 +413,12 @@ class StoreClient:
                 )
             else:
                 text = describe_error(code, message)
-            raise ConsoleError(response.status, code, text, message)
+            error = ConsoleError(response.status, code, text, message)
+            if self.is_operator and details.get("reason") == "not_root":
+                raise CredentialsInvalid(error, "login.rights_ended")
+            if self.is_operator and code in _INVALID_CREDENTIAL_CODES:
+                raise CredentialsInvalid(error)
+            raise error
         return None if response.status == 204 else parse_response(json.loads, response.body)
 
     async def request(

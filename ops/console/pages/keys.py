@@ -29,7 +29,7 @@ async def _own_keys_page(request: Request, store: StoreClient) -> Response:
     arn = caller["Arn"]
     role = arn.split("/")[1] if ":assumed-role/" in arn else ""
     is_store_root = store.is_root and caller["Account"] == ROOT_ACCOUNT_ID
-    # A role has no keys, and the key of the store's root comes from its configuration.
+    # A role has no keys, and IAM cannot change the key of the store's root.
     can = OwnPermissions({})
     if not role and not is_store_root and not store.is_ldap_user:
         can = await check_permissions(store, (KEY_ACTIONS, [arn]))

@@ -136,7 +136,9 @@ def test_remaining_time_is_estimated_only_from_steady_progress(
 @contextmanager
 def signed_in(console: str, key: str, secret: str) -> Iterator[tuple[httpx.Client, httpx.URL]]:
     """Sign in at the front page, and yield the client and the page on which it lands."""
-    with httpx.Client(base_url=console, follow_redirects=True, trust_env=False) as client:
+    with httpx.Client(
+        base_url=console, follow_redirects=True, trust_env=False, timeout=30
+    ) as client:
         yield client, client.post("/login", data={"access_key": key, "secret_key": secret}).url
 
 
