@@ -92,6 +92,7 @@ def format_audit_line(
     key: str = "",
     error_code: str = "",
     user_agent: str = "",
+    person: str = "",
 ) -> str:
     """Format an audit event as one line of ASCII JSON, which prevents log injection."""
     fields: dict[str, Any] = {
@@ -100,6 +101,7 @@ def format_audit_line(
         "request_id": request_id,
         "remote": remote,
         "requester": requester,
+        "person": person,
         "access_key": access_key[:_TEXT_CHARACTERS_MAX],
         "operation": operation,
         "bucket": bucket[:_TEXT_CHARACTERS_MAX],
@@ -139,6 +141,7 @@ class AuditLog:
                 request_id=request.request_id,
                 remote=request.remote,
                 requester=principal.arn if principal and request.access_key else "",
+                person=principal.provenance.person if principal else "",
                 access_key=request.access_key,
                 operation=request.operation,
                 bucket=request.bucket,

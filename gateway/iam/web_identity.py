@@ -34,7 +34,7 @@ from gateway.iam.sts import (
 from gateway.metadata.identities.admin_grants import read_admin_grants
 from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import load_trust_policy
-from gateway.s3.message import Provenance
+from gateway.s3.message import NO_PROVENANCE, Provenance
 
 _PERMISSION = "sts:AssumeRoleWithWebIdentity"
 _NANOSECONDS_PER_SECOND = 1_000_000_000
@@ -78,15 +78,20 @@ async def _assume_role_with_web_identity(call: ActionCall) -> ActionResult:
     if role is None or not _role_trusts_token(call, role, provider, token):
         raise IamError(IamErrorCode.ACCESS_DENIED, f"Not authorized to perform {_PERMISSION}")
     grant_ids = (await read_admin_grants(call.metadata.metastore)).ids_for_token(token)
-    # The caller chooses the session's name, so the audit log needs the token's subject.
-    person = f"{token.issuer}#{subject}" if grant_ids else ""
+    provenance = Provenance(
+        grant_ids=grant_ids,
+        # The caller chooses the session's name, so the audit log needs the token's subject.
+        person=f"{token.issuer}#{subject}",
+        provider_id=provider.record.unique_id,
+        client_id=client,
+    )
     session = issue_role_session(
         call,
         role,
         seconds_max=iam.ROLE_SESSION_SECONDS_MAX,
         name=name,
         policy=policy,
-        provenance=Provenance(grant_ids=grant_ids, person=person),
+        provenance=provenance if grant_ids else NO_PROVENANCE,
     )
     return {
         **session,

@@ -138,12 +138,15 @@ class Provenance(msgspec.Struct, frozen=True):
     """A credential's revocation count and grants at the time of its issue.
 
     `revocations` is how often the requester's access key had been revoked. `grant_ids` are the
-    holder's grants of admin rights, and `person` names a holder from OpenID Connect.
+    holder's grants of admin rights, and `person` names a holder from OpenID Connect, whose grants
+    apply only while the provider with the unique ID `provider_id` has the client `client_id`.
     """
 
     revocations: int = 0
     grant_ids: tuple[str, ...] = ()
     person: str = ""
+    provider_id: str = ""
+    client_id: str = ""
 
 
 NO_PROVENANCE: Final = Provenance()

@@ -20,6 +20,7 @@ from gateway.metadata.identities.callers import (
     load_entity_principal,
     load_service_account_principal,
     load_session_principal,
+    load_session_provenance,
     root_principal,
 )
 from gateway.metadata.identities.credentials import CredentialFactory, digest_key_secret
@@ -195,7 +196,7 @@ class Accounts:
             principal = await load_session_principal(self._metastore, account, access_key, session)
             if principal is None:
                 return None
-            provenance = Provenance(session.revocations, session.grant_ids, session.person)
+            provenance = await load_session_provenance(self._metastore, session)
             principal = msgspec.structs.replace(principal, provenance=provenance)
             identity = Identity(principal, session.secret)
             self._cache_identity(name, generation, _CachedIdentity(identity, read_at))

@@ -63,7 +63,7 @@ class Grantee(Record, frozen=True, kw_only=True):
 
 
 class AdminGrant(Record, frozen=True, kw_only=True):
-    """One grant. Its ID is never reused. `granted_by` is a requester, as in bucket history."""
+    """One grant. Its ID is never reused. `granted_by` is a requester or `ISSUER#SUBJECT`."""
 
     grant_id: str
     grantee: Grantee

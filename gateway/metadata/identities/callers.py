@@ -20,7 +20,7 @@ from gateway.metadata.identities.ldap_records import (
 from gateway.metadata.identities.policies import load_identity_policy
 from gateway.metadata.identities.records import IamRecord, SessionRecord, read_records
 from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode
-from gateway.s3.message import NO_FAST_PATH, LdapCaller, Principal, PrincipalSession
+from gateway.s3.message import NO_FAST_PATH, LdapCaller, Principal, PrincipalSession, Provenance
 from placement.metastore.interface import Metastore
 
 _DENY_ALL_POLICIES: Final = (DENY_ALL_IDENTITY_POLICY,)
@@ -156,6 +156,18 @@ async def load_session_principal(
         found,
         describe(arn, role_arn, policy),
         user_id=f"{session.entity_id}:{session.name}",
+    )
+
+
+async def load_session_provenance(metastore: Metastore, session: SessionRecord) -> Provenance:
+    """Return a session's provenance, without grants if its provider or client has been removed."""
+    grant_ids = session.grant_ids
+    if session.provider_id:
+        (provider,) = await _load_iam_records(metastore, session.account_id, [session.provider_id])
+        if provider is None or session.client_id not in provider.clients:
+            grant_ids = ()
+    return Provenance(
+        session.revocations, grant_ids, session.person, session.provider_id, session.client_id
     )
 
 

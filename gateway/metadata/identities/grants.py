@@ -497,11 +497,11 @@ async def delete_access_key(
 
 
 def _require_not_root_account(owner: KeyHolder) -> None:
-    """Reject changes to the root account's access key, which comes from the configuration."""
+    """Reject changes to the root account's access key, which only a rotation replaces."""
     if isinstance(owner.record, AccountRecord) and owner.record.is_root:
         raise IamError(
             IamErrorCode.UNMODIFIABLE_ENTITY,
-            "The access key of the store's root account comes from its configuration.",
+            "To replace the store's root key, run `ostraka admin secrets rotate-root-keys`.",
         )
 
 

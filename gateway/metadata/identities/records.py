@@ -73,7 +73,7 @@ class SessionRecord(Record, frozen=True, kw_only=True):
     `ends_ms` is the expiry of the access key that the session derives from, directly or through
     other sessions, or 0 if that key never expires. A session with a `source_key` is valid only while
     that access key is active and has the secret with the digest `source_digest`. `Provenance`
-    describes `revocations`, `grant_ids` and `person`.
+    describes `revocations` and the fields after it.
     """
 
     account_id: str
@@ -90,6 +90,8 @@ class SessionRecord(Record, frozen=True, kw_only=True):
     revocations: int = 0
     grant_ids: tuple[str, ...] = ()
     person: str = ""
+    provider_id: str = ""
+    client_id: str = ""
 
 
 class RevocationsRecord(Record, frozen=True, kw_only=True):

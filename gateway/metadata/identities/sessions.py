@@ -84,6 +84,8 @@ class SessionTokens:
             revocations=provenance.revocations,
             grant_ids=provenance.grant_ids,
             person=provenance.person,
+            provider_id=provenance.provider_id,
+            client_id=provenance.client_id,
         )
         sealed = self._credentials.seal(encode(record), _associated_data(access_key))
         return NewSession(access_key, secret, urlsafe_b64encode(sealed).decode(), expires_ms)

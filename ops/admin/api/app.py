@@ -92,7 +92,7 @@ def build_health_app(
 def build_admin_app(
     gate: BackendReadinessGate, audit_log: Callable[[], AuditLog | None]
 ) -> FastAPI:
-    """Return the full application of an admin port. Every request except GET is audited."""
+    """Return the full application of an admin port. Changes and metadata copies are audited."""
 
     async def metrics() -> bytes:
         backend = gate.require_backend()
@@ -113,7 +113,8 @@ def build_admin_app(
     ) -> Response:
         response = await call_next(request)
         log = audit_log()
-        if log is not None and request.method != "GET":
+        is_copy = request.url.path.startswith("/api/v1/metadata-copy")
+        if log is not None and (request.method != "GET" or is_copy):
             log.log_admin_request(
                 remote=request.client.host if request.client else "",
                 requester=getattr(request.state, "requester", ""),

@@ -4,14 +4,17 @@ import itertools
 import json
 import re
 import time
+from types import SimpleNamespace
 
 import pytest
+from lxml import etree
 
 from gateway.iam.registry import ACTIONS
 from gateway.minio_admin.import_items import IMPORT_PATH
 from ops.admin.api.app import ROUTERS
 from ops.admin.api.observers import OBSERVER_IAM_ACTIONS, OBSERVER_ROUTES
 from ops.admin.api.routing import SignedRoute
+from ops.console.trust import TrustedPrincipal, trust_policy
 from tests.functional.console.test_console_objects import signed_in
 from tests.functional.console_server import console_of
 from tests.functional.openid_provider import openid_provider
@@ -55,6 +58,10 @@ def name():
     return f"named-colleague-{next(_numbers)}"
 
 
+def read_lines(audit_log):
+    return map(json.loads, audit_log.read_text().split("\n")[:-1])
+
+
 def allow_everything(store, user):
     store.admin("policy", "attach", "AdministratorAccess", "--user", user)
 
@@ -76,7 +83,7 @@ def test_an_administrator_grants_rights_and_is_named_in_the_audit_log(store, aud
     assert f"user/{name}" in store.run_admin("administrator", "list").stdout
 
     def audited():
-        lines = map(json.loads, audit_log.read_text().split("\n")[:-1])
+        lines = read_lines(audit_log)
         wanted = (each for each in lines if each.get("identity") == f"name={name} rights=observer")
         return [(each["requester"].rpartition("/")[2], each["status"]) for each in wanted]
 
@@ -214,6 +221,69 @@ def test_only_the_token_decides_on_openid_rights(store, monkeypatch):
     assert rights_of(store, session) == "observer"
 
 
+@pytest.fixture
+def person(store, name):
+    """An administrator who has signed in with a provider, under a misleading session name."""
+    iam, sts = (client_for(store.endpoint, store.credentials, each) for each in ("iam", "sts"))
+    with openid_provider() as provider:
+        url = f"{provider.url}/{name}"
+        created = iam.create_open_id_connect_provider(Url=url, ClientIDList=["console", "app"])
+        arn = created["OpenIDConnectProviderArn"]
+        trusted = trust_policy(TrustedPrincipal("provider", arn, "console", "sub", "u1"))
+        role = iam.create_role(RoleName=name, AssumeRolePolicyDocument=trusted)["Role"]["Arn"]
+        iam.put_role_policy(RoleName=name, PolicyName="all", PolicyDocument=policy("Allow", "*"))
+        grantee = ("--issuer", url, "--client-id", "console", "--claim", "sub=u1")
+        store.admin("administrator", "add", *grantee)
+        claims = {"iss": url, "sub": "u1", "aud": "console", "exp": time.time() + 600}
+        session = sts.assume_role_with_web_identity(
+            RoleArn=role, RoleSessionName="not-me", WebIdentityToken=provider.maker.token(claims)
+        )
+    return SimpleNamespace(key=credentials_in(session["Credentials"]), issuer=url, provider=arn)
+
+
+@pytest.mark.parametrize("removed", ["client", "provider"])
+def test_openid_rights_end_with_the_provider_but_the_role_remains(store, person, removed):
+    iam = client_for(store.endpoint, store.credentials, "iam")
+    provider = {"OpenIDConnectProviderArn": person.provider}
+    iam.remove_client_id_from_open_id_connect_provider(ClientID="app", **provider)
+    assert rights_of(store, person.key) == "administrator"
+    if removed == "client":
+        iam.remove_client_id_from_open_id_connect_provider(ClientID="console", **provider)
+    else:
+        iam.delete_open_id_connect_provider(**provider)
+        iam.create_open_id_connect_provider(Url=person.issuer, ClientIDList=["console"])
+    eventually(lambda: rights_of(store, person.key) == NO_RIGHTS, 15)
+    client_for(store.endpoint, person.key, "iam").list_users()
+
+
+def test_a_session_name_does_not_hide_an_openid_administrator(store, audit_log, person, name):
+    iam, expected = client_for(store.endpoint, person.key, "iam"), f"{person.issuer}#u1"
+    store.admin("user", "create", name)
+    grant = {"kind": "user", "name": name, "rights": "administrator"}
+    granted = send_as(store, person.key, "POST", "/api/v1/administrators", grant).json()
+    key = iam.create_access_key(UserName=name)["AccessKey"]["AccessKeyId"]
+    created = store.admin("access-key", "show", key)["key"]
+    assert (granted["granted_by"], created["created_by"]) == (expected, expected)
+
+    def audited():
+        lines = read_lines(audit_log)
+        return [each["operation"] for each in lines if each.get("person") == expected]
+
+    eventually(lambda: audited() == ["CreateAccessKey"], 15)
+
+
+def test_a_copy_of_the_metadata_is_audited_unlike_other_reads(store, audit_log, name):
+    key = create_administrator(store, name)
+    for path in ("status", "metadata-copy"):
+        send_as(store, key, "GET", f"/api/v1/{path}").raise_for_status()
+
+    def audited():
+        lines = read_lines(audit_log)
+        return [each["operation"] for each in lines if each.get("requester", "").endswith(name)]
+
+    eventually(lambda: audited() == ["GET /api/v1/metadata-copy"], 15)
+
+
 def test_every_route_is_denied_to_observers_or_shows_them_no_secret(store, observer):
     store.client().create_bucket(Bucket="root")
     store.admin("bucket", "history", "root", "--keep", "1d")
@@ -264,3 +334,55 @@ def test_the_console_shows_its_admin_pages_without_any_policy(store, observer, n
                     assert ("As an observer" in page) == (key == observer)
                 changed = client.post("/history/enable", data={"bucket": name, "days": "1"})
                 assert changed.status_code == status
+
+
+@pytest.mark.parametrize("removed", ["key", "grant"])
+def test_the_console_signs_out_a_former_administrator(store, name, removed):
+    key = create_administrator(store, name)
+    with console_of(store) as console, signed_in(console, *key) as (client, _):
+        if removed == "key":
+            store.admin("access-key", "revoke", key[0])
+        else:
+            grant = store.admin("administrator", "add", "--user", name)
+            store.admin("administrator", "remove", grant["id"])
+        page = client.get("/store")
+        assert (page.url.path, "Sign in again" in page.text) == ("/login", True)
+        if removed == "grant":
+            client.post("/login", data={"access_key": key[0], "secret_key": key[1]})
+            assert client.get("/store").status_code == 403, "an ordinary user stays signed in"
+
+
+def find_offered_changes(page):
+    """Return the targets of a page's enabled buttons, and its fields and links for administrators."""
+    enabled = "button[not(@disabled or ancestor::dialog)]"
+    return etree.HTML(page).xpath(
+        f"//main//form[@method='post'][.//{enabled}]/@action"
+        f" | //dialog[@id = //{enabled}/@data-dialog]/form/@action"
+        " | //a/@href[starts-with(., '/drives/plan')]"
+        " | //input/@name[. = 'history' or . = 'quota' or . = 'scheme']"
+    )
+
+
+def test_the_console_offers_an_observer_only_what_policies_allow(store, name):
+    key, s3 = create_administrator(store, name, "--observer"), store.client()
+    allow_everything(store, name)
+    for bucket in (name, f"{name}-plain"):
+        s3.create_bucket(Bucket=bucket)
+    store.admin("account", "create", name)
+    store.admin("bucket", "history", name, "--keep", "1d")
+    for method, path, body in (
+        ("POST", f"buckets/{name}/snapshots", {"name": "empty"}),
+        ("PUT", f"rate-limits/bucket/{name}", {"requests_per_second": 1000}),
+    ):
+        send_as(store, store.credentials, method, f"/api/v1/{path}", body).raise_for_status()
+    store.client(*key).put_object(Bucket=name, Key="k")
+    offered = set()
+    with console_of(store) as console, signed_in(console, *key) as (client, _):
+        for page in (
+            *("store", "drives", "limits", "accounts", f"settings?bucket={name}"),
+            *("buckets/new", "buckets/default-history", "buckets/default-compression"),
+            *(f"history?bucket={name}", f"history?bucket={name}-plain"),
+            f"history/preview?bucket={name}&at=empty&by={key[0]}",
+        ):
+            offered.update(find_offered_changes(client.get(f"/{page}").raise_for_status().text))
+    assert offered == {"/buckets", "/versioning", "/objects/empty"}
