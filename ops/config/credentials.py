@@ -8,6 +8,7 @@ from pathlib import Path
 
 from gateway.domain.identity.access_keys import ACCESS_KEY_PATTERN, ACCESS_KEY_RULE
 from ops.config.environment import (
+    POD_ACCESS_KEY,
     ROOT_ACCESS_KEY,
     ROOT_ACCESS_KEY_FILE,
     ROOT_SECRET_KEY,
@@ -66,7 +67,9 @@ def credentials_from_environment(environ: Mapping[str, str]) -> Credentials | No
             f"{ROOT_ACCESS_KEY} and {ROOT_SECRET_KEY} must be set together, each directly or"
             " through its _FILE variable"
         )
-    if (rotated := environ.get(ROTATED_SECRETS)) and Path(rotated, "access-key").exists():
+    rotated = environ.get(ROTATED_SECRETS)
+    is_from_chart = access_key == environ.get(POD_ACCESS_KEY, "").rstrip()
+    if rotated and is_from_chart and Path(rotated, "access-key").exists():
         # Kubernetes replaces both files by switching one link, so resolve it only once.
         directory = Path(rotated, "access-key").resolve().parent
         access_key = read_named_secret(directory / "access-key", ROTATED_SECRETS)

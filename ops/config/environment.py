@@ -18,6 +18,8 @@ ADDRESSES = "POD_ADDRESSES"
 """The IP addresses of the pod. The name has no prefix, so that earlier releases do not reject it."""
 ROTATED_SECRETS = "POD_ROTATED_SECRETS"
 """The directory in which the chart mounts the successors of root's keys and of the cluster key."""
+POD_ACCESS_KEY = "POD_ROOT_ACCESS_KEY"
+"""The access key that the chart gave the pod. A command that is given another one keeps it."""
 ROOT_ACCESS_KEY = "OSTRAKA_ROOT_ACCESS_KEY"
 ROOT_SECRET_KEY = "OSTRAKA_ROOT_SECRET_KEY"  # noqa: S105 - the variable's name
 ROOT_ACCESS_KEY_FILE = "OSTRAKA_ROOT_ACCESS_KEY_FILE"

@@ -14,6 +14,7 @@ from ops.config.environment import (
     LIFECYCLE_DAY_SECONDS,
     METADATA_PASSWORD,
     NODE_CA,
+    POD_ACCESS_KEY,
     ROOT_ACCESS_KEY,
     ROOT_ACCESS_KEY_FILE,
     ROOT_SECRET_KEY,
@@ -63,7 +64,10 @@ def describe_environment_variables() -> dict[str, str]:
     }
     descriptions[ROTATED_SECRETS] = (
         "Directory in which the Helm chart mounts rotated keys. They take precedence over root's keys "
-        "and the cluster key that other variables give."
+        "and the cluster key that the chart gave the pod."
+    )
+    descriptions[POD_ACCESS_KEY] = (
+        "Root's access key as the Helm chart gave it to the pod. Rotated keys replace only this one."
     )
     descriptions[ADDRESSES] = (
         "IP addresses of the Kubernetes pod, separated by commas. If one is an IPv6 address, ports "

@@ -34,7 +34,10 @@ def iter_containers(rendered, name):
         for container in pod["containers"]:
             mounts = container.get("volumeMounts", [])
             yield (
-                {one["name"]: one.get("value") for one in container.get("env", [])},
+                {
+                    one["name"]: one.get("value", one.get("valueFrom"))
+                    for one in container.get("env", [])
+                },
                 {one["mountPath"]: volumes.get(one["name"]) for one in mounts},
             )
 
@@ -42,6 +45,7 @@ def iter_containers(rendered, name):
 @pytest.mark.parametrize("name", SETS)
 def test_every_container_with_a_key_mounts_its_unlisted_successor(rendered, name):
     for variables, volumes in iter_containers(rendered, name):
+        assert variables.get("POD_ROOT_ACCESS_KEY") == variables.get("OSTRAKA_ROOT_ACCESS_KEY")
         for variable in variables.keys() & SUCCESSORS:
             sources = volumes[variables["POD_ROTATED_SECRETS"]]["projected"]["sources"]
             assert {"secret": {"name": SUCCESSORS[variable], "optional": True}} in sources

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from ops.config.credentials import credentials_from_environment
 from ops.store.key_file import read_cluster_key
 from placement.key_chain import encode_keys
 from tests.helm.generate import CHART
@@ -91,6 +92,7 @@ def test_interrupted_rotation_continues_and_jobs_get_the_new_keys(rotate, tmp_pa
         for name, value in root.items():
             (tmp_path / name).write_text(value)
         (tmp_path / "wanted.json").write_text('{"accounts": [], "buckets": [{"name": "logs"}]}')
+        job_variables["POD_ROOT_ACCESS_KEY"] = old_root[0]
         for job in (["round_trip.py"], ["provision.py", str(tmp_path / "wanted.json")]):
             done = run(*job, **job_variables, POD_ROTATED_SECRETS=str(tmp_path))
             assert done.returncode == 0, done.stderr
@@ -120,3 +122,13 @@ def test_a_mounted_key_replaces_only_its_predecessor_in_the_pod(tmp_path, monkey
     assert read_cluster_key(other) == keys[0]
     given.write_bytes(encode_keys(keys))
     assert read_cluster_key(given) == encode_keys(keys)
+
+
+@pytest.mark.parametrize(("given", "used"), [("old-root", "new-root"), ("observer", "observer")])
+def test_mounted_root_keys_replace_only_the_keys_of_the_pod(tmp_path, given, used):
+    (tmp_path / "access-key").write_text("new-root")
+    (tmp_path / "secret-key").write_text("new-root-secret")
+    pod = {"POD_ROTATED_SECRETS": str(tmp_path), "POD_ROOT_ACCESS_KEY": "old-root\n"}
+    keys = {"OSTRAKA_ROOT_ACCESS_KEY": f"{given}\n", "OSTRAKA_ROOT_SECRET_KEY": f"{given}-secret"}
+    found = credentials_from_environment(pod | keys)
+    assert (found.access_key, found.secret_key) == (used, f"{used}-secret")

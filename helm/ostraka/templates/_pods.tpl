@@ -79,11 +79,13 @@ annotations:
 {{- end -}}
 
 {{- define "ostraka.rootEnv" -}}
-- name: OSTRAKA_ROOT_ACCESS_KEY
+{{- range list "OSTRAKA_ROOT_ACCESS_KEY" "POD_ROOT_ACCESS_KEY" -}}
+- name: {{ . }}
   valueFrom:
     secretKeyRef:
-      name: {{ include "ostraka.rootSecret" . }}
+      name: {{ include "ostraka.rootSecret" $ }}
       key: access-key
+{{ end -}}
 - name: OSTRAKA_ROOT_SECRET_KEY
   valueFrom:
     secretKeyRef:
