@@ -149,6 +149,20 @@ mounts_ca() {
     [ "$field" != secret.secretName ]
 }
 
+# Print the name and key of each certificate. They stay the same when cert-manager issues a CA again.
+identify_cas() {
+    awk -v reader='openssl x509 -noout -subject -pubkey' \
+        '/BEGIN CERTIFICATE/, /END CERTIFICATE/ { print | reader } /END CERTIFICATE/ { close(reader) }'
+}
+
+has_other_ca() {
+    mounts_ca && [ "$(read_secret "$1" ca.crt | base64 -d | identify_cas)" != "$(identify_cas <"$file")" ]
+}
+
+find_old_ca() {
+    if has_other_ca "$1"; then has_old_ca=true; fi
+}
+
 trust_both_cas() {
     mounts_ca || return 0
     trusted=$(read_secret "$1-both-cas" ca.crt)
@@ -165,7 +179,7 @@ require_new_certificate() {
     printf %s "$certificate" | base64 -d >"$chain"
     openssl verify -partial_chain -trusted "$file" -untrusted "$chain" "$chain" >/dev/null ||
         fail "The certificate in the secret $1 is not from the new CA. Replace it first."
-    if mounts_ca && [ "$(read_secret "$1" ca.crt | base64 -d)" != "$new_ca" ]; then
+    if has_other_ca "$1"; then
         fail "ca.crt in the secret $1 differs from $file. Replace it first."
     fi
     [ "$volume" = node-ca ] || await_file "$2" "$3/tls.crt" "$certificate"
@@ -179,10 +193,16 @@ drop_old_ca() {
 }
 
 rotate_ca() {
-    new_ca=$(cat -- "$file") has_tls='' has_etcd_tls=''
+    new_ca=$(cat -- "$file") has_tls='' has_etcd_tls='' has_old_ca=''
     case $new_ca in *"PRIVATE KEY"*) fail "$file contains a private key. Give only the CA's certificate." ;; esac
     openssl x509 -noout -in "$file" || fail "$file is not a certificate in PEM format."
+    openssl x509 -noout -purpose -in "$file" | grep -q 'SSL server CA : Yes' ||
+        fail "$file is not a CA's certificate. Give the certificate of the CA that issued it."
+    for_each_mount find_old_ca
+    [ -n "$has_tls" ] || fail "The release $release has no internal CA, because it uses neither etcd.tls nor node.tls."
     if [ $# = 0 ]; then
+        [ -n "$has_old_ca" ] ||
+            fail "The secrets already have the CA in $file. Give the new CA, or add --finish if this is the new one."
         for_each_mount trust_both_cas
         outcome="All pods trust both CAs. Replace the certificates, and then run this command with --finish."
     else
@@ -192,7 +212,6 @@ rotate_ca() {
         for_each_mount drop_old_ca
         outcome="All pods trust only the new CA."
     fi
-    [ -n "$has_tls" ] || fail "The release $release has no internal CA, because it uses neither etcd.tls nor node.tls."
     # etcd reads its CAs only when it starts. No member may stop while another one is down.
     if [ -n "$has_etcd_tls" ]; then
         kube rollout status "statefulset/$name-etcd" --timeout="${WAIT_SECONDS}s" >&2
