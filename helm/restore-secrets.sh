@@ -52,3 +52,13 @@ saved_key=$(kube get secret "$key_secret" --ignore-not-found --output='jsonpath=
 # Root comes first, because new pods start as soon as they have the cluster key.
 save "$root_secret" "\"access-key\": \"$access_key\", \"secret-key\": \"$secret_key\""
 [ -n "$saved_key" ] || save "$key_secret" "\"cluster.key\": \"$cluster_key\""
+
+# Unlike the original secrets, a rotated one disappears from running pods when it is deleted.
+responses=$(kube exec "$pod" -- sh -c 'for kind in node account; do timeout 60 ostraka admin $kind list 2>&1 || true; done')
+case $responses in
+*"cluster key does not match"*) lost=rotated-key ;;
+*InvalidAccessKeyId*) lost=rotated-root ;;
+*) exit 0 ;;
+esac
+fail "The store rejects the restored keys. If you have rotated them, also restore the secret …-$lost:" \
+    "see \"Rotate the secrets\" in ops/docs/kubernetes.md."

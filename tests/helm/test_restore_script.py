@@ -66,3 +66,15 @@ def test_nothing_is_saved_unless_the_pod_has_the_right_key(restore, tmp_path):
     for reason, (error, saved) in results.items():
         assert reason in error
         assert saved == []
+
+
+@pytest.mark.parametrize(
+    ("response", "lost"),
+    [("the cluster key does not match", "rotated-key"), ("InvalidAccessKeyId", "rotated-root")],
+)
+def test_keys_from_before_a_rotation_are_reported(restore, tmp_path, response, lost):
+    (tmp_path / "ostraka").write_text(f"#!/bin/sh\necho {response} >&2; exit 1")
+    (tmp_path / "ostraka").chmod(0o755)
+    error, saved = restore()
+    assert lost in error
+    assert len(saved) == 2  # pods need the original secrets too
