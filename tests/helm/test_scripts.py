@@ -253,3 +253,27 @@ def test_provisioning_and_the_round_trip_work_over_tls(tmp_path: Path) -> None:
         assert "CERTIFICATE_VERIFY_FAILED" in outsider.stderr
     finally:
         store.kill()
+
+
+def test_a_deleted_key_is_added_again_unless_it_was_revoked(
+    store: StoreProcess, tmp_path: Path
+) -> None:
+    folder, document = tmp_path / "root/eve", tmp_path / "wanted.json"
+    folder.mkdir(parents=True)
+    (folder / "access-key").write_text("leaked+1@example.org")
+    (folder / "secret-key").write_text("a-very-secret-key")
+    document.write_text('{"accounts": [], "buckets": [], "users": [{"name": "eve"}]}')
+    iam, environment = client_of(store, "iam", *store.credentials), environment_of(store)
+
+    def provision() -> list[str]:
+        done = run("provision.py", str(document), **environment, USERS_FOLDER=str(tmp_path))
+        assert done.returncode == 0, done.stderr
+        return [key["Status"] for key in iam.list_access_keys(UserName="eve")["AccessKeyMetadata"]]
+
+    assert provision() == ["Active"]
+    iam.delete_access_key(UserName="eve", AccessKeyId="leaked+1@example.org")
+    assert provision() == ["Active"]
+    store.admin("access-key", "revoke", "leaked+1@example.org")
+    assert provision() == ["Inactive"]
+    iam.delete_access_key(UserName="eve", AccessKeyId="leaked+1@example.org")
+    assert provision() == []

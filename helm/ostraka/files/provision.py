@@ -15,7 +15,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 from typing import Any
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 import botocore.session
 from botocore.auth import S3SigV4Auth
@@ -162,6 +162,16 @@ def ensure_group(group: dict[str, Any]) -> None:
     set_policies("Group", group, account)
 
 
+def was_revoked(access_key: str) -> bool:
+    try:
+        report = call_admin_api("GET", f"/api/v1/access-keys/{quote(access_key, safe='')}")
+    except urllib.error.HTTPError as error:
+        if error.code not in (404, 422):  # an unknown or invalid key, or a store before 0.4.0
+            raise
+        return False
+    return report["key"]["sessions_ended_ms"] is not None
+
+
 def ensure_user(user: dict[str, Any]) -> None:
     """Create the IAM user if it is missing, and set its policies, groups and access key."""
     account, name = user.get("account") or "root", user["name"]
@@ -176,11 +186,15 @@ def ensure_user(user: dict[str, Any]) -> None:
         print(f"user {name}: added to group {group}")
     access_key, secret = read_credentials(Path(os.environ["USERS_FOLDER"]) / account / name)
     existing_keys = call_iam(account, "ListAccessKeys", UserName=name)["AccessKeyMetadata"]
+    is_new = access_key not in {key["AccessKeyId"] for key in existing_keys}
+    if is_new and was_revoked(access_key):
+        print(f"user {name}: access key {access_key} was revoked. Put a new key into its secret")
+        return
     # Call this even if the key exists, so that the store verifies that the secret key matches.
     call_iam(
         account, "CreateAccessKey", UserName=name, AccessKeyId=access_key, SecretAccessKey=secret
     )
-    if access_key not in {key["AccessKeyId"] for key in existing_keys}:
+    if is_new:
         print(f"user {name}: added access key {access_key}")
 
 
