@@ -131,4 +131,5 @@ def test_mounted_root_keys_replace_only_the_keys_of_the_pod(tmp_path, given, use
     pod = {"POD_ROTATED_SECRETS": str(tmp_path), "POD_ROOT_ACCESS_KEY": "old-root\n"}
     keys = {"OSTRAKA_ROOT_ACCESS_KEY": f"{given}\n", "OSTRAKA_ROOT_SECRET_KEY": f"{given}-secret"}
     found = credentials_from_environment(pod | keys)
+    assert found is not None
     assert (found.access_key, found.secret_key) == (used, f"{used}-secret")
