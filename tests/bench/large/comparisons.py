@@ -100,8 +100,13 @@ def measure_requests(store: Store, workload: Workload) -> Turns:
         (f"listing of {page_keys:,} keys", list_pages, 200),
         ("PUT", lambda count: objects.put_extra(store, count), 1000),
     )
-    # The sweep's first pass would fall into one of the cases. The step `idle` counts it.
-    with running(store, {"ops.keeper.gc.sweep.FIRST_PASS_DELAY_SECONDS": 3600.0}):
+    constants = {
+        # The sweep's first pass would fall into one of the cases. The step `idle` counts it.
+        "ops.keeper.gc.sweep.FIRST_PASS_DELAY_SECONDS": 3600.0,
+        # Only the small store's objects are read often enough to be cached in the worker.
+        "gateway.blobs.read.hot_blobs.ADMISSION_CANDIDATES_MAX": 0,
+    }
+    with running(store, constants):
         wait_for_quiet_drives(store)
         for name, work, count in cases:
             work(count)
