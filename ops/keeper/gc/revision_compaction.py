@@ -1,7 +1,8 @@
 """Compacts the metadata store's old revisions.
 
 Watches and paged listings need the revisions of the last few minutes. Older revisions only take
-space.
+space. etcd visits every key in a compaction, however little it frees, so compactions must be rare
+in a quiet cluster, and must not multiply with the keepers.
 """
 
 import contextlib
@@ -14,6 +15,11 @@ from placement.runtime.clock import Clock
 
 REVISION_RETENTION_SECONDS = 300.0
 EVERY_SECONDS = 30.0
+OVERDUE_FACTOR = 1.5
+EXPIRED_REVISIONS_MAX = 2000
+"""A compaction is due when this many revisions have expired, or when one has been kept for
+`OVERDUE_FACTOR` times its retention.
+"""
 
 
 class RevisionCompaction:
@@ -26,22 +32,25 @@ class RevisionCompaction:
         self._clock = clock
         self._kept_seconds = REVISION_RETENTION_SECONDS if kept_seconds is None else kept_seconds
         self._seen: deque[tuple[float, int]] = deque()
-        self._compacted = 0
 
     async def work(self) -> None:
-        """Sample the current revision, and compact up to the newest sample that is old enough."""
+        """Sample the current revision, and compact the expired revisions if that is due."""
         now = self._clock.monotonic()
         found = await self._metastore.range(Range(CLUSTER))
-        newest = self._seen[-1][1] if self._seen else self._compacted
-        if found.revision < newest:  # the store was replaced by an older one
+        if self._seen and found.revision < self._seen[-1][1]:  # an older store was restored
             self._seen.clear()
-            self._compacted = 0
         self._seen.append((now, found.revision))
-        revision = 0
-        while self._seen and self._seen[0][0] <= now - self._kept_seconds:
-            revision = self._seen.popleft()[1]
-        if revision > self._compacted:
-            # The previous leader may have compacted further.
+        overdue_at = now - OVERDUE_FACTOR * self._kept_seconds
+        expired = self._revision_at(now - self._kept_seconds)
+        overdue = max(self._revision_at(overdue_at), expired - EXPIRED_REVISIONS_MAX)
+        while self._seen and self._seen[0][0] <= overdue_at:
+            self._seen.popleft()
+        if overdue:
+            # The read fails if any keeper has compacted recently enough.
             with contextlib.suppress(RevisionCompacted):
-                await self._metastore.compact(revision)
-            self._compacted = revision
+                await self._metastore.range(Range(CLUSTER, revision=overdue))
+                await self._metastore.compact(expired)
+
+    def _revision_at(self, time: float) -> int:
+        """Return the last revision that was sampled by `time`, or 0."""
+        return max((revision for seen_at, revision in self._seen if seen_at <= time), default=0)

@@ -54,7 +54,7 @@ def clients(machines):
 
 
 def compact(machine):
-    """Compact as a keeper does every 30 seconds. etcd's initial check skips members with other compactions."""
+    """Compact as a keeper does. etcd's initial check skips members with other compactions."""
 
     def is_compacted():
         found = etcdctl(machine, "put", "any", "value")

@@ -4,7 +4,7 @@ import asyncio
 import time
 from types import SimpleNamespace
 from typing import TypeVar, cast
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
@@ -445,6 +445,34 @@ async def test_history_is_compacted_after_an_older_etcd_was_restored() -> None:
             clock.seconds += 40
     with pytest.raises(RevisionCompacted):
         await older.range(Range(keys.MAP_CURRENT, revision=2))
+
+
+@pytest.mark.parametrize("keepers", [1, 10])
+@pytest.mark.parametrize(
+    ("writes", "compactions_max", "kept_seconds"), [(1, 7, 510), (10, 30, 390)]
+)
+async def test_compactions_follow_the_writes_and_not_the_number_of_keepers(
+    keepers, writes, compactions_max, kept_seconds, monkeypatch
+):
+    monkeypatch.setattr("ops.keeper.gc.revision_compaction.EXPIRED_REVISIONS_MAX", 100)
+    clock = FakeClock(100.0, on_sleep="wait", wall_ns=time.time_ns)
+    metastore = MemoryMetastore(SystemClock())
+    monkeypatch.setattr(metastore, "compact", compact := AsyncMock(wraps=metastore.compact))
+    jobs = [RevisionCompaction(metastore, clock) for _ in range(keepers)]
+    revisions = {}
+    for second in range(0, 1200, 3):
+        for _ in range(writes):
+            done = await metastore.txn(Txn((), (Put(keys.MAP_CURRENT, b""),)))
+        revisions[second] = done.revision
+        if (turn := second // 3 % 10) < keepers:
+            await jobs[turn].work()
+        clock.seconds += 3
+        if second >= kept_seconds:
+            await metastore.range(Range(keys.MAP_CURRENT, revision=revisions[second - 300]))
+            old = revisions[second - kept_seconds]
+            with pytest.raises(RevisionCompacted):
+                await metastore.range(Range(keys.MAP_CURRENT, revision=old))
+    assert compact.await_count <= compactions_max
 
 
 def test_keeper_compacts_without_being_leader() -> None:
