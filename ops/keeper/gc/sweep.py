@@ -100,7 +100,7 @@ class OrphanSweep:
         """Run one step of the current pass or of a new one. Return whether more is due at once."""
         # Take these, so that after a failure the next step continues from the saved state.
         current, state = self._pass, self._ended_state
-        self._pass = self._ended_state = self._ended_at = None
+        self._pass = self._ended_state = self._ended_at = self.progress.eta_seconds = None
         if await self._store.refresh():
             current = state = None
         current = current or await self._begin_pass(state or self._store.saved)
@@ -158,6 +158,8 @@ class OrphanSweep:
     def _end_pass(self, ended: SweepPass) -> None:
         progress, findings = self.progress, ended.findings
         progress.passes += 1
+        # The recent rate says nothing between two passes.
+        progress.eta_seconds = ended.estimate_scan_seconds(self.every_seconds)
         progress.disputed = ended.search.disputed[:DISPUTED_BLOBS_SHOWN_MAX]
         progress.orphans = progress.halted_orphans or len(findings.suspects) + findings.overflow
         if ended.has_updated_ledger:

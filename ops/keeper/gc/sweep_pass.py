@@ -117,6 +117,12 @@ class SweepPass:
         """The estimated number of shards that the current full scan has still to list."""
         return round(self._drives.shards * sweep_plan.unscanned_fraction(self._position))
 
+    def estimate_scan_seconds(self, pause_seconds: float) -> float | None:
+        """Return how long the rest of the full scan takes in passes like this ended one, if known."""
+        if not self._shards_in_scan or self.has_halted or self.needs_next_pass_immediately:
+            return None
+        return self.unscanned_shards / self._shards_in_scan * (pause_seconds + self._scan_seconds)
+
     @property
     def needs_next_pass_immediately(self) -> bool:
         return self._position.urgency is ScanUrgency.NOW and not self.has_halted

@@ -121,8 +121,10 @@ async def test_a_pass_on_fast_drives_scans_no_more_in_a_larger_store(objects, mo
     await sweep.work()
     assert sweep.progress.passes == 1
     assert 60 <= sweep.scanned_shards < 200
+    estimate = sweep.progress.eta_seconds
     while sweep.progress.left:
         await sweep.work()
+    assert estimate == pytest.approx((sweep.progress.passes - 1) * sweep.every_seconds, rel=0.5)
     assert sweep.scanned_shards == 6 * objects
 
 
