@@ -119,6 +119,8 @@ async def _compact_segment(
         live_records: list[tuple[ScannedRecord, bytes | None]] = []
         size = 0
         while records := await offload(lambda: list(islice(scan, SCAN_BATCH_SIZE))):
+            if drive.is_stopping:
+                return False  # the next compaction skips the shards that were copied
             for record in records:
                 if record.kind == RecordKind.LOG:
                     keep, expected = (

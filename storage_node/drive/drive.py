@@ -134,6 +134,7 @@ class Drive:
         """Is called after a shard has been marked for repair."""
         self.suspects: deque[bytes] = deque(maxlen=SUSPECT_SHARDS_MAX)
         """The keys of shards that failed their checksum in compaction, for the scrub's next step."""
+        self.is_stopping = False
 
     def find(self, key: bytes) -> IndexEntry | None:
         """Return a shard's location, or None. A damaged index fails the drive."""

@@ -306,6 +306,8 @@ class DriveSupervisor:
 
     async def stop(self) -> None:
         self._stopping = True
+        for drive in self.drives.values():
+            drive.is_stopping = True
         if self._task is not None:
             self._task.cancel()
             with contextlib.suppress(asyncio.CancelledError):

@@ -169,3 +169,22 @@ async def test_compacting_many_small_shards_yields_to_other_tasks(
         with contextlib.suppress(asyncio.CancelledError):
             await turns
         assert 0 < most <= 256
+
+
+async def test_a_stop_interrupts_compaction(tmp_path: Path, monkeypatch) -> None:
+    """A long compaction would outlast the index, and then report the index as damaged."""
+    async with faulty_node(tmp_path) as (node, drives, _):
+        await fill_and_empty(node, drives[0])
+        drive = node._supervisor.drives[drives[0]]
+        segments, find, began = set(drive.usage.stats), drive.index.find, asyncio.Event()
+
+        def note_lookup(key: bytes) -> bytes | None:
+            began.set()
+            return find(key)
+
+        monkeypatch.setattr(drive.index, "find", note_lookup)
+        maintenance = asyncio.create_task(node.run_maintenance())
+        await began.wait()
+        await node._supervisor.stop()
+        await maintenance
+        assert set(drive.usage.stats) == segments
