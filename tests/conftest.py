@@ -16,6 +16,7 @@ from hypothesis.internal.conjecture import providers
 
 pytest.register_assert_rewrite("tests.support")
 
+from placement.runtime import tls  # noqa: E402
 from tests.support import (  # noqa: E402
     compiled_sources,
     programs,
@@ -198,3 +199,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Move the slowest files to the front."""
     ranks = {TESTS / name: rank for rank, name in enumerate(LONGEST_FIRST)}
     items.sort(key=lambda item: ranks.get(item.path, len(ranks)))
+
+
+@pytest.fixture(autouse=True)
+def _forget_loaded_certificates() -> None:
+    """Keep an in-process `status` from reporting the deleted certificates of earlier tests."""
+    with tls._contexts_lock:
+        tls._contexts.clear()
