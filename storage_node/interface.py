@@ -327,7 +327,10 @@ class NodeInterface(Protocol):
         ...
 
     async def get(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | ShardOutcome, ...]:
-        """Read byte ranges of shards. The caller must verify the checksums."""
+        """Read byte ranges of shards. The caller must verify the checksums.
+
+        A drive whose index is being rebuilt answers DRIVE_FAILED for shards that it has not found.
+        """
         ...
 
     async def locate(self, blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:

@@ -489,7 +489,8 @@ class Node:
             return ShardOutcome.DRIVE_FAILED
         entry = drive.find(shard_key(read.shard.blob, read.shard.index))
         if entry is None:
-            return ShardOutcome.DRIVE_FAILED if drive.health.has_failed else ShardOutcome.MISSING
+            is_unknown = drive.health.has_failed or drive.health.is_rebuilding
+            return ShardOutcome.DRIVE_FAILED if is_unknown else ShardOutcome.MISSING
         began = self._clock.monotonic()
         try:
             return await drive.reader.read(

@@ -169,7 +169,9 @@ class BlobReader:
         self._plan.record_failure(location)
         self._failed.add(location)
         if outcome is ShardOutcome.DRIVE_FAILED:
-            self._context.topology.health.record_outcome(location.drive, outcome)
+            health = self._context.topology.health
+            if location.drive not in health.recovering:  # such a drive still takes writes
+                health.record_outcome(location.drive, outcome)
         else:
             self._bad.append((location, outcome))
             # Report this even if the read fails, so that status knows. With several stripes, the

@@ -138,6 +138,19 @@ async def test_new_shards_leave_space_for_an_index_rebuild(
         await until(takes_shards)
 
 
+async def test_no_shard_is_called_missing_during_a_rebuild(tmp_path, monkeypatch):
+    node = await open_node(tmp_path)
+    drives = [report.drive for report in node.reports()]
+    blob, _ = await put(node, drives)
+    await node.close()
+    lose_indexes(tmp_path)
+    monkeypatch.setattr(drive_supervisor, "rebuild_index", lambda *_: None)
+    node = await open_node(tmp_path)
+    outcomes = await node.get([GetShardRequest(drives[0], ShardId(blob, 0), 0, 1)])
+    await node.close()
+    assert outcomes == (ShardOutcome.DRIVE_FAILED,)
+
+
 async def test_stopping_during_a_rebuild_fails_no_drive_and_loses_no_shard(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
