@@ -33,7 +33,11 @@ from ops.store.directory import (
     write_marker,
     write_or_delete_drive_secrets,
 )
-from ops.store.root_credentials import load_credentials, mark_credentials_printed, root_credentials
+from ops.store.root_credentials import (
+    mark_credentials_printed,
+    read_current_root_key,
+    root_credentials,
+)
 from ops.store.running_store import RunningStoreUrls, write_ports
 from placement.key_chain import includes_key
 from placement.runtime.clock import SystemRandomness
@@ -107,9 +111,8 @@ def run_store(
     credentials_file = (
         None if given_credentials is not None else directory.path / "credentials.json"
     )
-    if credentials_file is not None:
-        with contextlib.suppress(ConfigError):  # the storage process replaces retired keys there
-            credentials = load_credentials(directory.path)
+    if current_key := read_current_root_key(directory.run):
+        credentials = replace(credentials, access_key=current_key)
     _print_welcome(config, port, admin_port, credentials, credentials_file, fresh=fresh)
     if fresh:
         with contextlib.suppress(OSError):

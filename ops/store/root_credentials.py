@@ -18,6 +18,7 @@ from ops.store.directory import (
 from placement.runtime.clock import Randomness
 from storage_node.formats.checked_fields import has_checksum, has_valid_checksum, with_checksum
 
+_CURRENT_ROOT_KEY_NAME = "current-root-access-key"
 _PRINT_PENDING_NAME = "root-key-unshown"
 """A flag file in DIR/run that exists until a successful start has printed new root credentials."""
 _ACCESS_KEY_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
@@ -105,3 +106,18 @@ def load_credentials(path: Path) -> Credentials:
         raise ConfigError(f"{file}: {error.strerror}") from error
     except (ValueError, KeyError, TypeError) as error:
         raise ConfigError(f"{file} holds no credentials") from error
+
+
+def record_current_root_key(run: Path, access_key: str | None) -> None:
+    """Record the access key that has replaced the configured one, if any. Raises OSError."""
+    if access_key is None:
+        (run / _CURRENT_ROOT_KEY_NAME).unlink(missing_ok=True)
+    else:
+        (run / _CURRENT_ROOT_KEY_NAME).write_text(access_key)
+
+
+def read_current_root_key(run: Path) -> str:
+    """Return the access key that has replaced the configured one, or "" if none is recorded."""
+    with contextlib.suppress(OSError, ValueError):
+        return (run / _CURRENT_ROOT_KEY_NAME).read_text()
+    return ""

@@ -40,7 +40,7 @@ from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessMonit
 from ops.runtime.verbs import StorageVerb
 from ops.store.directory import StoreDirectoryError, upgrade_marker_format
 from ops.store.key_follower import KeyFollower
-from ops.store.root_credentials import load_credentials, write_credentials
+from ops.store.root_credentials import load_credentials, record_current_root_key, write_credentials
 from ops.store.serve_map import next_map, out_or_drained_slots
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import MetastoreUnavailable
@@ -352,13 +352,17 @@ async def _ensure_root_account(settings: ProcessSettings, owner: Metastore) -> N
         root = await metadata.accounts.ensure_root(
             settings.root_access_key, settings.root_secret_key
         )
-    if digest_root_key(settings.root_access_key, settings.root_secret_key) in root.retired_keys:
+    configured = digest_root_key(settings.root_access_key, settings.root_secret_key)
+    key = root.access_keys[0] if configured in root.retired_keys else None
+    with contextlib.suppress(OSError):  # only the hint at the start needs it
+        record_current_root_key(Path(settings.run), key)
+    if key is not None:
         log.warning(
             "the configured root key %s is ignored, because a rotation has replaced it with %s",
             settings.root_access_key,
-            root.access_keys[0],
+            key,
         )
-        directory, key = Path(settings.directory), root.access_keys[0]
+        directory = Path(settings.directory)
         secret = (await read_root_keys(owner, metadata.credentials)).get(key)
         # An old backup restores a file with retired keys. Keys from the environment have no file.
         with contextlib.suppress(ConfigError, OSError):

@@ -159,3 +159,4 @@ def test_retired_root_keys_do_not_return_with_an_old_configuration(tmp_path):
         crash(store)
         assert [is_accepted(store.endpoint, keys) for keys in (old, new)] == [False, True]
         assert "first-root is ignored" in store.output
+        eventually(lambda: f"AWS_ACCESS_KEY_ID={new[0]} " in store.output, 5)
