@@ -54,11 +54,15 @@ save "$root_secret" "\"access-key\": \"$access_key\", \"secret-key\": \"$secret_
 [ -n "$saved_key" ] || save "$key_secret" "\"cluster.key\": \"$cluster_key\""
 
 # Unlike the original secrets, a rotated one disappears from running pods when it is deleted.
-responses=$(kube exec "$pod" -- sh -c 'for kind in node account; do timeout 60 ostraka admin $kind list 2>&1 || true; done')
+check='for kind in node account; do timeout 60 ostraka admin $kind list 2>&1 || exit; done'
+if responses=$(kube exec "$pod" -- sh -c "$check"); then
+    exit 0
+fi
 case $responses in
 *"cluster key does not match"*) lost=rotated-key ;;
 *InvalidAccessKeyId*) lost=rotated-root ;;
-*) exit 0 ;;
+*) fail "The secrets were restored, but the store did not confirm that it accepts them." \
+    "Run this script again when the store responds." ;;
 esac
 fail "The store rejects the restored keys. If you have rotated them, also restore the secret …-$lost:" \
     "see \"Rotate the secrets\" in ops/docs/kubernetes.md."

@@ -27,6 +27,8 @@ def restore(tmp_path):
     (tmp_path / "kubectl").write_text(KUBECTL)
     (tmp_path / "kubectl").chmod(0o755)
     (tmp_path / "cluster.key").write_bytes(KEY)
+    (tmp_path / "ostraka").write_text("#!/bin/sh")
+    (tmp_path / "ostraka").chmod(0o755)
 
     def run(**changes):
         variables = {
@@ -74,7 +76,11 @@ def test_nothing_is_saved_unless_the_pod_has_the_right_key(restore, tmp_path):
 )
 def test_keys_from_before_a_rotation_are_reported(restore, tmp_path, response, lost):
     (tmp_path / "ostraka").write_text(f"#!/bin/sh\necho {response} >&2; exit 1")
-    (tmp_path / "ostraka").chmod(0o755)
     error, saved = restore()
     assert lost in error
     assert len(saved) == 2  # pods need the original secrets too
+
+
+def test_a_check_that_times_out_is_not_a_success(restore, tmp_path):
+    (tmp_path / "ostraka").write_text("#!/bin/sh\nexit 124")
+    assert "did not confirm" in restore()[0]
