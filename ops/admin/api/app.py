@@ -32,7 +32,13 @@ from ops.admin.api import (
 )
 from ops.admin.api.audited_names import claimed_access_key
 from ops.admin.api.probes import LIVE_PATH, LIVE_RESPONSE, READY_PATH, readiness_response
-from ops.admin.api.routing import JSON, BackendReadinessGate, openapi_schema, signed_router
+from ops.admin.api.routing import (
+    JSON,
+    BackendReadinessGate,
+    is_audited,
+    openapi_schema,
+    signed_router,
+)
 from ops.admin.errors import AdminError, ErrorResponse, unavailable
 from ops.admin.trends import read_usable_space
 from ops.monitoring.metrics import render_store_metrics
@@ -113,8 +119,7 @@ def build_admin_app(
     ) -> Response:
         response = await call_next(request)
         log = audit_log()
-        is_copy = request.url.path.startswith("/api/v1/metadata-copy")
-        if log is not None and (request.method != "GET" or is_copy):
+        if log is not None and is_audited(request):
             log.log_admin_request(
                 remote=request.client.host if request.client else "",
                 requester=getattr(request.state, "requester", ""),

@@ -1,7 +1,7 @@
 """Admin routes that report on a store: status, time, history, requests, shards and backups."""
 
 from gateway.http.request_watch import TraceFilter, TracePoll
-from ops.admin.api.routing import Backend, signed_router
+from ops.admin.api.routing import Backend, audited, signed_router
 from ops.admin.doctor import DoctorReport, applicable_checks, list_suggestions, run_checks
 from ops.admin.doctor_inputs import gather_doctor_inputs
 from ops.admin.lost_objects import LostObjectsPage
@@ -97,12 +97,14 @@ async def locate_shards(
 
 
 @router.get("/metadata-copy")
+@audited
 async def get_snapshot_index(backend: Backend) -> SnapshotIndex:
     """List the parts of the newest metadata snapshot, for a backup."""
     return await read_snapshot_index(backend.clients)
 
 
 @router.get("/metadata-copy-part")
+@audited
 async def get_snapshot_part(backend: Backend, number: int, part: int) -> SnapshotPartData:
     """Return one part of a metadata snapshot."""
     return await read_snapshot_part(backend.clients, number, part)

@@ -7,7 +7,7 @@ large responses than FastAPI's validation, and generates their schemas.
 import functools
 import inspect
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Annotated, Any, Final, get_type_hints
+from typing import Annotated, Any, Final, TypeVar, get_type_hints
 
 import msgspec
 from fastapi import APIRouter, Depends, Request, Response
@@ -74,6 +74,24 @@ async def _caller_of(request: Request) -> AdminCaller:
 
 Caller = Annotated[AdminCaller, Depends(_caller_of)]
 """The type of the route parameter that receives the authenticated caller."""
+
+
+_Endpoint = TypeVar("_Endpoint")
+_audited_reads: set[object] = set()
+
+
+def audited(endpoint: _Endpoint) -> _Endpoint:
+    """Declare that a GET route is written to the audit log, as all other methods are."""
+    _audited_reads.add(endpoint)
+    return endpoint
+
+
+def is_audited(request: Request) -> bool:
+    """Return whether a request that has been routed belongs in the audit log."""
+    endpoint = request.scope.get("endpoint")
+    return request.method != "GET" or (
+        endpoint is not None and inspect.unwrap(endpoint) in _audited_reads
+    )
 
 
 class SignedRoute(APIRoute):
