@@ -212,6 +212,11 @@ class Principal(msgspec.Struct, frozen=True):
         return self.access_key or "ostraka/anonymous"
 
     @property
+    def author(self) -> str:
+        """The name that is recorded with the keys and rights that this caller creates."""
+        return self.provenance.person or self.requester
+
+    @property
     def identity_id(self) -> str:
         """The unique ID of the user or assumed role, or "" for an account root."""
         return self.user_id.partition(":")[0]

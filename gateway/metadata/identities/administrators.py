@@ -46,7 +46,7 @@ async def add_grant(
             grantee=grantee,
             rights=rights,
             granted_ms=identities.credentials.now_ms(),
-            granted_by=by.provenance.person or by.requester,
+            granted_by=by.author,
         )
         return [*others, grant]
 

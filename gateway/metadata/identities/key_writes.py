@@ -62,7 +62,7 @@ async def build_key_write(
         new = msgspec.structs.replace(new, is_revoked=False)
     index: tuple[Put, ...] = ()
     if is_new_secret:
-        creator = (by.provenance.person or by.requester) if by is not None and by.access_key else ""
+        creator = by.author if by is not None and by.access_key else ""
         new = msgspec.structs.replace(new, created_by=creator, grant_ids=grant_ids)
         if ACCESS_KEY_PATTERN.fullmatch(creator):
             index = (Put(keys.created_keys_prefix(creator) + new.access_key.encode(), b""),)

@@ -11,7 +11,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from ops.admin.metadata_copy import SnapshotPartData
+from ops.admin.metadata_copy import SnapshotIndex, SnapshotPartData
 from ops.cli.admin.client import find_admin_port
 from ops.cli.admin.cluster_gateway import find_gateway
 from ops.cli.admin.direct import run
@@ -81,16 +81,10 @@ def create(
     _print_summary(file, about, written, as_json=options.as_json)
 
 
-class _SnapshotIndex(BackupManifest, frozen=True, kw_only=True):
-    """The admin API's description of the drives' copy of the metadata."""
-
-    lacks_rotation: bool = False
-
-
 def _read_manifest(options: AdminOptions) -> BackupManifest:
     """Describe the drives' copy of the metadata, after waiting for it to include a recent rotation."""
     for _ in range(ROTATION_WAIT_SECONDS):
-        index = options.get(_SnapshotIndex, "/api/v1/metadata-copy")
+        index = options.get(SnapshotIndex, "/api/v1/metadata-copy")
         if not index.lacks_rotation:
             break
         time.sleep(1)
