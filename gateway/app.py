@@ -186,7 +186,10 @@ class Gateway:
         if claim is None:
             return None
         http.access_key = claim.access_key
-        identity = self._context.metadata.cached_identity(claim.access_key)
+        metadata = self._context.metadata
+        identity = metadata.cached_identity(claim.access_key)
+        if identity is None and (token := get_session_token(request)):
+            identity = metadata.accounts.cached_session_identity(claim.access_key, token)
         return claim if identity is None else self._verify_signature(request, claim, identity)
 
     async def _verify_with_uncached_identity(

@@ -129,6 +129,11 @@ class Accounts:
             return None
         return cached.identity
 
+    def cached_session_identity(self, access_key: str, token: str) -> Identity | None:
+        """Return the cached identity of a valid session. On None, call `session_identity`."""
+        identity = self.cached_identity(_SESSION_CACHE_PREFIX + token)
+        return identity if identity and identity.principal.access_key == access_key else None
+
     def _is_expired(self, expires_ms: int) -> bool:
         return 0 < expires_ms <= self._credentials.now_ms()
 
@@ -199,7 +204,9 @@ class Accounts:
             provenance = await load_session_provenance(self._metastore, session)
             principal = msgspec.structs.replace(principal, provenance=provenance)
             identity = Identity(principal, session.secret)
-            self._cache_identity(name, generation, _CachedIdentity(identity, read_at))
+            self._cache_identity(
+                name, generation, _CachedIdentity(identity, read_at, session.expires_ms)
+            )
         principal = identity.principal
         assert principal.session is not None
         if principal.session.expires_ms <= self._credentials.now_ms():
