@@ -2,9 +2,12 @@
 
 import asyncio
 import logging
+import socket
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
 
 import msgspec
 
@@ -23,7 +26,9 @@ from placement.rpc.frames import (
 )
 from placement.rpc.handshake import Handshake, Role, TcpEndpoint, require_expected_node
 from placement.rpc.sockets import configure_tcp, connect_to_own_user
+from placement.rpc.tls_detection import encode_child_prefix
 from placement.runtime.clock import Randomness, SystemRandomness, pause_until_tick
+from placement.runtime.connection_prefix import with_prefix
 from placement.runtime.tls_transport import connect_tls
 
 _log = logging.getLogger("ostraka.rpc")
@@ -51,6 +56,13 @@ class Reply(msgspec.Struct, frozen=True, gc=False):
 
     header: memoryview
     payload: memoryview
+
+
+class ChildAddress(NamedTuple):
+    """One of a server's child processes, and the name with which it must greet a client."""
+
+    number: int
+    name: str
 
 
 class _Stream:
@@ -121,13 +133,42 @@ class RpcClient:
         self.local_silence_seconds_max: float | None = None
         """Set this before connecting to have a peer on a Unix socket pinged too."""
         self._last_failure = ""
+        self._socket: socket.socket | None = None
+        self._prefix, self._child_name = b"", ""
+
+    @classmethod
+    async def over_socket(
+        cls, connection: socket.socket, *, name: str, silence_seconds_max: float | None = None
+    ) -> "RpcClient":
+        """Return a client for one end of a socket pair. It never reconnects.
+
+        Raises OSError and ProtocolError.
+        """
+        client = cls(name, name=name)
+        client._socket, client.local_silence_seconds_max = connection, silence_seconds_max
+        await client._dial()
+        return client
+
+    def dial_child(self, child: ChildAddress) -> "RpcClient":
+        """Dial one of the peer's child processes, through the same port and with the same security.
+
+        The new connection sends no pings while it is idle, because this one watches the peer.
+        """
+        return self.dial(self._target, name=self.name, randomness=self._randomness, child=child)
 
     @classmethod
     def dial(
-        cls, target: str | TcpEndpoint, *, name: str, randomness: Randomness | None = None
+        cls,
+        target: str | TcpEndpoint,
+        *,
+        name: str,
+        randomness: Randomness | None = None,
+        child: ChildAddress | None = None,
     ) -> "RpcClient":
         """Return a client that connects in the background. Calls fail until it is connected."""
         client = cls(target, name=name, randomness=randomness)
+        if child is not None:
+            client._prefix, client._child_name = encode_child_prefix(child.number), child.name
         client._reconnecting = client._loop.create_task(client._dial_until_open())
         return client
 
@@ -267,8 +308,12 @@ class RpcClient:
         try:
             if isinstance(target, TcpEndpoint):
                 configure_tcp(await self._connect(target, build()))
+            elif self._socket is not None:
+                await self._loop.create_unix_connection(build, sock=self._socket)
             else:
-                await self._loop.create_unix_connection(build, target)
+                await self._loop.create_unix_connection(
+                    lambda: with_prefix(self._prefix, build()), target
+                )
             await opening
         except BaseException:
             opening.cancel()
@@ -277,13 +322,16 @@ class RpcClient:
             raise
 
     async def _connect(self, target: TcpEndpoint, protocol: FramedProtocol) -> asyncio.Transport:
+        build = partial(with_prefix, self._prefix, protocol)
         if target.local_socket and (local := connect_to_own_user(target.local_socket)) is not None:
-            transport, _ = await self._loop.create_unix_connection(lambda: protocol, sock=local)
+            transport, _ = await self._loop.create_unix_connection(build, sock=local)
             return transport
         if target.tls is not None:
-            return await connect_tls(protocol, target.host, target.port, target.tls, target.ip)
+            return await connect_tls(
+                protocol, target.host, target.port, target.tls, target.ip, self._prefix
+            )
         transport, _ = await self._loop.create_connection(
-            lambda: protocol, target.ip or target.host, target.port
+            build, target.ip or target.host, target.port
         )
         return transport
 
@@ -325,6 +373,8 @@ class RpcClient:
             return
         if isinstance(self._target, TcpEndpoint):
             require_expected_node(hello, self._target.node)
+        if self._child_name and hello.name != self._child_name:
+            raise ProtocolError(f"{hello.name} responds there instead of {self._child_name}")
         self._protocol = protocol
         opening.set_result(None)
         if isinstance(self._target, TcpEndpoint) or self.local_silence_seconds_max:
@@ -350,12 +400,12 @@ class RpcClient:
         self._fail_pending(error)
         for callback in self.on_disconnect:
             callback()
-        if not self._closed:
+        if not self._closed and self._socket is None:
             self._reconnecting = self._loop.create_task(self._dial_until_open())
 
     def _ping(self, protocol: FramedProtocol) -> None:
         """Ping a silent peer, or abort the connection if it has been silent for too long."""
-        if protocol.received_data:
+        if protocol.received_data or (self._child_name and not self._calls):
             protocol.received_data, self._silent_seconds = False, 0.0
         else:
             self._silent_seconds += PING_INTERVAL_SECONDS

@@ -9,7 +9,8 @@ import ssl
 import stat
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from typing import Any, Protocol
 
 from placement.buffer import Buffer, FileRange
 from placement.errors import ProtocolError
@@ -333,11 +334,26 @@ class Connection:
             callback()
 
 
+class ChildServers(Protocol):
+    """The servers in child processes that share a server's ports."""
+
+    def hand_off(self, number: int, descriptor: int) -> None:
+        """Give a child a copy of a new connection, which is not authenticated yet."""
+        ...
+
+    async def stop_serving(self) -> None:
+        """Let the children finish their requests, and close their connections."""
+        ...
+
+
 class RpcServer:
     """Accepts RPC connections and dispatches each request to the handler for its verb."""
 
-    def __init__(self, handlers: Mapping[int, Handler], *, name: str) -> None:
+    def __init__(
+        self, handlers: Mapping[int, Handler], *, name: str, children: ChildServers | None = None
+    ) -> None:
         self.name = name
+        self._children = children
         self._handlers = dict(handlers)
         self._connections: set[Connection] = set()
         self._listeners: list[asyncio.Server] = []
@@ -365,7 +381,7 @@ class RpcServer:
             listener.setblocking(False)
             self._listeners.append(
                 await asyncio.get_running_loop().create_unix_server(
-                    lambda: Connection(self).protocol, sock=listener, backlog=128
+                    self._accept, sock=listener, backlog=128
                 )
             )
         except BaseException:
@@ -377,7 +393,7 @@ class RpcServer:
         """Listen on an abstract Unix socket for peers that have the cluster key. Raises OSError."""
         self._listeners.append(
             await asyncio.get_running_loop().create_unix_server(
-                lambda: Connection(self, key).protocol, name, backlog=128
+                partial(self._accept, key), name, backlog=128
             )
         )
 
@@ -393,21 +409,40 @@ class RpcServer:
 
         With `tls`, peers may call the `plain_verbs`, and no others, without TLS.
         """
-
-        def serve(is_tls: bool) -> asyncio.BufferedProtocol:
-            if tls is None:
-                return Connection(self, key).protocol
-            if is_tls:
-                return TlsTransport(Connection(self, key).protocol, tls)
-            return Connection(self, key.for_plain_transfers(), plain_verbs).protocol
-
-        def accept() -> asyncio.BufferedProtocol:
-            return TlsDetector(serve) if tls and plain_verbs else serve(True)
-
+        accept = partial(self._accept, key, tls, plain_verbs)
         listener = await asyncio.get_running_loop().create_server(accept, host, port, backlog=128)
         self._listeners.append(listener)
         chosen: int = listener.sockets[0].getsockname()[1]
         return chosen
+
+    async def serve_socket(
+        self,
+        connection: socket.socket,
+        key: ClusterKey | None = None,
+        tls: ssl.SSLContext | None = None,
+        plain_verbs: Collection[int] = (),
+    ) -> None:
+        """Serve a socket that is already connected, and take ownership of it. Raises OSError."""
+        accept = partial(self._accept, key, tls, plain_verbs)
+        await asyncio.get_running_loop().connect_accepted_socket(accept, connection)
+
+    def _accept(
+        self,
+        key: ClusterKey | None = None,
+        tls: ssl.SSLContext | None = None,
+        plain_verbs: Collection[int] = (),
+    ) -> asyncio.BufferedProtocol:
+        def serve(is_tls: bool) -> asyncio.BufferedProtocol:
+            if tls is None:
+                return Connection(self, key).protocol
+            assert key is not None
+            if is_tls or not plain_verbs:
+                return TlsTransport(Connection(self, key).protocol, tls)
+            return Connection(self, key.for_plain_transfers(), plain_verbs).protocol
+
+        if self._children is not None:
+            return TlsDetector(serve, self._children.hand_off)
+        return TlsDetector(serve) if tls and plain_verbs else serve(True)
 
     async def close(self, *, drain_seconds: float = 5) -> None:
         """Stop accepting, wait up to `drain_seconds` for requests, then close all connections."""
@@ -419,6 +454,8 @@ class RpcServer:
                 os.unlink(path)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + drain_seconds
+        if self._children is not None:
+            await self._children.stop_serving()
         while loop.time() < deadline and any(c.pending_request_count for c in self._connections):  # noqa: ASYNC110 — polling is fine at shutdown
             await asyncio.sleep(0.01)
         tasks = [task for connection in self._connections for task in connection.tasks]

@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Any, cast
 
 from placement.buffer import Buffer
+from placement.runtime.connection_prefix import with_prefix
 
 HANDSHAKE_TIMEOUT_SECONDS = 10.0
 _SLICE_SIZE_BYTES = 64 << 10
@@ -212,16 +213,22 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
 
 
 async def connect_tls(
-    protocol: asyncio.BufferedProtocol, host: str, port: int, context: ssl.SSLContext, ip: str = ""
+    protocol: asyncio.BufferedProtocol,
+    host: str,
+    port: int,
+    context: ssl.SSLContext,
+    ip: str = "",
+    prefix: bytes = b"",
 ) -> TlsTransport:
     """Connect `protocol` to a server whose certificate is valid for `host`. Raises OSError.
 
-    With `ip`, the name is not resolved.
+    With `ip`, the name is not resolved. `prefix` is sent unencrypted, before the handshake.
     """
     loop = asyncio.get_running_loop()
     handshake: asyncio.Future[None] = loop.create_future()
     transport = TlsTransport(protocol, context, host, handshake)
-    await complete_handshake(loop.create_connection(lambda: transport, ip or host, port), handshake)
+    connecting = loop.create_connection(lambda: with_prefix(prefix, transport), ip or host, port)
+    await complete_handshake(connecting, handshake)
     return transport
 
 
