@@ -7,20 +7,21 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import Any, TypeVar
 
-import xxhash
-
 from placement.buffer import Buffer, FileRange
 from placement.ids import BlobId, DriveId, Slot
+from placement.recovery_speed import RecoverySpeed
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.cpu_pressure import BUSY_CPU_PRESSURE, CpuPressure, CpuPressureMeter
+from storage_node.drive.appends import LogDrive, SegmentAppend, describe_puts, submit_appends
 from storage_node.drive.budget.turns import NodeBudget
 from storage_node.drive.committer import (
     Committer,
+    NodeBusy,
     PendingRecord,
-    WriteOutcomeCollector,
     make_awaitable_outcomes,
 )
 from storage_node.drive.drive import Drive, NodeProcessRun
+from storage_node.drive.identification import require_usable_drives
 from storage_node.drive.key_queries import (
     THREADED_LOOKUP_BLOBS_MIN,
     keys_between,
@@ -39,6 +40,7 @@ from storage_node.drive.shard_verification import verify_shard
 from storage_node.drive.staging import ShardStager
 from storage_node.drive.supervisor import DriveConfig, DriveSupervisor, NodeConfig, OnAdopted
 from storage_node.fencing import FencingTerms
+from storage_node.formats.identity import DriveRejected
 from storage_node.formats.segment_record import (
     ALL_EARLIER_RECORDS,
     NO_PAYLOAD_CHECKSUM,
@@ -53,7 +55,6 @@ from storage_node.index.index import IndexDamaged, decode_entry
 from storage_node.index.shard_location import ShardMismatch
 from storage_node.interface import (
     ALL_BLOB_ID_FIRST_BYTES,
-    SEGMENT_SHARD_SIZE_BYTES_MAX,
     CommitShardRequest,
     DriveArrivals,
     DriveKeys,
@@ -85,11 +86,9 @@ OFFLOAD_THREADS = 32
 DRIVE_THREADS = 12
 """The number of pool threads per drive. It is more than a hung drive can occupy."""
 
-_checksum = xxhash.xxh3_64_intdigest
-
 
 class Node:
-    """Serves the drives of one process. `NodeInterface` documents the shard operations.
+    """Serves the drives of one process. `NodeInterface` and `ManagedNode` document its methods.
 
     All methods run on the event loop unless they say otherwise.
     """
@@ -162,12 +161,14 @@ class Node:
         timeouts: DiskTimeouts | None = None,
         cpu_pressure: CpuPressure | None = None,
         keeps_log: bool = False,
+        check_rejections: Callable[[Sequence[DriveRejected], int], None] = require_usable_drives,
     ) -> "Node":
         """Create a node and open its drives. Raises DriveRejected if a drive prevents the start.
 
         `on_adopted(slot, old, new)` is awaited when a known drive's directory gets a new identity.
         `keeps_log` means that the drives hold the metadata log. Tests turn off `runs_maintenance`
-        and call `run_maintenance` themselves.
+        and call `run_maintenance` themselves. `check_rejections` receives the errors of the drives
+        that stay offline, and the number of all drives.
         """
         threads = max(OFFLOAD_THREADS, DRIVE_THREADS * len(config.drives))
         node = cls(
@@ -184,7 +185,7 @@ class Node:
             keeps_log=keeps_log,
         )
         try:
-            await node._supervisor.open()
+            check_rejections(await node._supervisor.open(), len(config.drives))
         except BaseException:
             await node.close()
             raise
@@ -208,6 +209,9 @@ class Node:
     def drives(self) -> Mapping[DriveId, Drive]:
         """The drives that are open."""
         return self._drives
+
+    def set_recovery_speed(self, speed: RecoverySpeed) -> None:
+        self.budget.speed = speed
 
     def record_client_access(self, drives: Iterable[DriveId]) -> None:
         """Make background work yield on the drives that a client uses."""
@@ -252,68 +256,26 @@ class Node:
 
         Raises NodeBusy, or ValueError for an invalid shard.
         """
-        ticket = WriteOutcomeCollector(len(shards), done)
-        records, offline = self.prepare_records(shards, payload, ticket)
-        if records:
-            self._committer.submit(records)
-        for position in offline:
-            ticket.record_outcome(position, ShardOutcome.DRIVE_FAILED)
-        if not shards:
-            done([])
+        submit_appends(describe_puts(shards, payload), self._drives, self._committer.submit, done)
 
-    def prepare_records(
-        self, shards: Sequence[PutShardRequest], payload: memoryview, ticket: WriteOutcomeCollector
-    ) -> tuple[list[PendingRecord], list[int]]:
-        """Build the segment records for a put. Raises ValueError for an invalid shard.
-
-        Also returns the positions of the shards whose drive is offline.
-        """
-        records: list[PendingRecord] = []
-        offline: list[int] = []
-        put, drives = RecordKind.PUT, self._drives
-        known_offset = known_length = -1
-        checksum = 0
-        for position, shard in enumerate(shards):
-            envelope, offset, length = shard.envelope, shard.offset, shard.length
-            if offset != known_offset or length != known_length:
-                data = payload[offset : offset + length]
-                if len(data) != length or length > SEGMENT_SHARD_SIZE_BYTES_MAX:
-                    raise ValueError(
-                        f"a shard of {length} bytes exceeds the payload or the size limit"
-                    )
-                checksum = _checksum(data)
-                known_offset, known_length = offset, length
-            if len(shard.blob) != 16 or len(envelope) > ENVELOPE_SIZE_BYTES_MAX:
-                raise ValueError("the shard has an invalid blob ID or an oversized header")
-            drive = drives.get(shard.drive)
-            if drive is None:
-                offline.append(position)
-                continue
-            records.append(
-                PendingRecord(
-                    drive,
-                    put,
-                    shard_key(shard.blob, shard.index),
-                    ticket,
-                    position,
-                    record_size_bytes(len(envelope), length),
-                    envelope,
-                    data,
-                    checksum,
-                )
-            )
-        return records, offline
-
-    def drives_for_metadata_log(self) -> list[Drive]:
-        """Return the drives that can take metadata log records, with full drives last."""
-        staying = [
-            d for d in self._drives.values() if not d.health.has_failed and d.id not in self.leaving
+    def drives_for_metadata_log(self) -> list[LogDrive]:
+        return [
+            LogDrive(drive.id, drive.identity.slot, drive.health.is_full)
+            for drive in self._drives.values()
+            if not drive.health.has_failed and drive.id not in self.leaving
         ]
-        return sorted(staying, key=lambda d: d.health.is_full)
 
-    def submit_log_records(self, records: Sequence[PendingRecord]) -> None:
-        """Queue metadata log records, even if the queue is full. Raises NodeBusy once closed."""
-        self._committer.submit_without_limit(records)
+    def append_group(
+        self, appends: Sequence[SegmentAppend], done: Callable[[list[ShardOutcome]], None]
+    ) -> None:
+        try:
+            submit_appends(appends, self._drives, self._committer.submit_without_limit, done)
+        except NodeBusy:  # the node was closed
+            done([ShardOutcome.DRIVE_FAILED] * len(appends))
+
+    def allow_log_truncation(self, revision: int) -> None:
+        floor = self.snapshot_covered_revision
+        floor.covered = max(floor.covered or 0, revision)
 
     async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[ShardOutcome, ...]:
         """Delete shards by appending tombstones. Raises NodeBusy."""
@@ -677,6 +639,9 @@ class Node:
         return tuple(shards)
 
     # -- Reports --
+
+    async def refresh(self) -> None:
+        """Do nothing, because this node's reports are always current."""
 
     def reports(self) -> tuple[DriveReport, ...]:
         return self._supervisor.reports()

@@ -1,6 +1,6 @@
 """The counters that a node reports in response to a STATS request."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import cache
 from importlib.metadata import version
 
@@ -33,3 +33,17 @@ def collect_stats(
 @cache
 def _read_version() -> str:
     return version("ostraka")
+
+
+def combine_stats(parts: Sequence[NodeStats], now_ms: int) -> NodeStats:
+    """Return the counters of a node, given those of its drive processes."""
+    return NodeStats(
+        groups=sum(part["groups"] for part in parts),
+        group_parts=sum(part["group_parts"] for part in parts),
+        flush_seconds=sum(part["flush_seconds"] for part in parts),
+        staged=sum(part["staged"] for part in parts),
+        oldest_staged_seconds=max(part["oldest_staged_seconds"] for part in parts),
+        now_ms=now_ms,
+        version=parts[0]["version"],
+        drives={name: counts for part in parts for name, counts in part["drives"].items()},
+    )

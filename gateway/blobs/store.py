@@ -265,7 +265,7 @@ class ObjectStore:
         drives are healthy.
         """
         joint = self._joint
-        if joint is None or not isinstance(staged, StagedBytes):
+        if not (joint and isinstance(staged, StagedBytes) and joint.accepts(len(staged.data))):
             return None
         plan = staged.plan
         if plan.node != joint.node or plan.skipped_slots or plan.avoided_slots or staged.stored:

@@ -189,7 +189,7 @@ async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
             live_nodes=nodes,
             topology=topology,
             machine=StorageConnection(rpc, node),
-            joint=PutAndCommitClient(rpc, NODE),
+            joint=PutAndCommitClient(rpc, NODE, has_drive_processes=node.has_drive_processes),
             closers=[follower.close, clock.close, node.close, metastore.close, rpc.close],
         )
     )

@@ -3,6 +3,7 @@
 import contextlib
 import logging
 import os
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from placement.ids import DriveId, Slot
@@ -241,3 +242,10 @@ def _create_or_adopt(
     # without an identity.
     fsync_directory(files, path)
     return created
+
+
+def require_usable_drives(rejections: Sequence[DriveRejected], drive_count: int) -> None:
+    """Raise the first rejection if so many of a node's drives have one that it must not start."""
+    unverified = sum(isinstance(error, IdentityUnverified) for error in rejections)
+    if rejections and (len(rejections) == drive_count or 2 * unverified >= drive_count):
+        raise rejections[0]

@@ -17,6 +17,7 @@ class DriveLock:
     """An exclusive lock on one drive. All methods block."""
 
     def __init__(self, files: FileLayer, root: str) -> None:
+        self.root = root
         self._files = files
         self._paths = (root, f"{root}/{IDENTITY_NAME}")
         self.descriptors: dict[str, int] = {}
@@ -50,11 +51,11 @@ class PrelockedFiles(OsFileLayer):
     """
 
     def __init__(self, locks: Iterable[DriveLock]) -> None:
-        self._locks = list(locks)
+        self.locks = list(locks)
         self._guard = threading.Lock()
         self._held = {
             path: (descriptor, os.fstat(descriptor))
-            for lock in self._locks
+            for lock in self.locks
             for path, descriptor in lock.descriptors.items()
         }
 
@@ -71,7 +72,7 @@ class PrelockedFiles(OsFileLayer):
         """Release the locks passed to the constructor. Open drives stay locked until closed."""
         with self._guard:
             self._held = {}
-        for lock in self._locks:
+        for lock in self.locks:
             lock.release()
 
 

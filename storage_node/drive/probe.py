@@ -29,7 +29,7 @@ class DriveProbe:
         self._files = files
         self._root = root
         self._identity_path = f"{root}/{IDENTITY_NAME}"
-        self._identity_file_id = (identity_status.st_dev, identity_status.st_ino)
+        self.identity_file_id = (identity_status.st_dev, identity_status.st_ino)
         self._log = segment_log
         self._health = health
         self._calls = calls
@@ -42,7 +42,7 @@ class DriveProbe:
     def is_in_place(self) -> bool:
         """Return whether the drive's path still leads to it. Thread-safe. Raises OSError."""
         status = self.stat_identity()
-        return (status.st_dev, status.st_ino) == self._identity_file_id
+        return (status.st_dev, status.st_ino) == self.identity_file_id
 
     def verify(self) -> bool:
         """Return whether the drive's identity file and active segment are still in place.
@@ -84,7 +84,7 @@ class DriveProbe:
     def _check(self, status: FileStatus) -> bool:
         active = self._log.active
         try:
-            if (status.st_dev, status.st_ino) != self._identity_file_id:
+            if (status.st_dev, status.st_ino) != self.identity_file_id:
                 self._fail(interface.DIRECTORY_REPLACED)
             elif active is not None and self._files.fstat(active.fd).st_nlink == 0:
                 self._fail("its open segment was removed")

@@ -53,7 +53,7 @@ from storage_node.drive.segments import (
 from storage_node.drive.slot import REOPEN_SECONDS_MIN, DriveSlot
 from storage_node.drive.space import DriveSpaceMonitor
 from storage_node.drive.survey import DriveDiskStatus, DriveStatusReader
-from storage_node.drive.trouble import DriveProblemSignal
+from storage_node.drive.trouble import DriveProblemSignal, is_drive_healthy
 from storage_node.formats.bad_sectors import probe_drive
 from storage_node.formats.identity import (
     IDENTITY_NAME,
@@ -61,7 +61,6 @@ from storage_node.formats.identity import (
     DriveRejected,
     ForeignDriveContent,
     IdentityDamaged,
-    IdentityUnverified,
     rewrite_identity,
 )
 from storage_node.formats.layout import SEGMENTS, clear_tmp_directory, make_directories
@@ -185,7 +184,7 @@ class DriveSupervisor:
         self._on_adopted = on_adopted
         self._on_dropped = on_dropped
         self._drive_slots = [self._new_slot(drive) for drive in config.drives]
-        self.trouble = DriveProblemSignal(self._drive_slots)
+        self.trouble = DriveProblemSignal(lambda: all(map(is_drive_healthy, self._drive_slots)))
         self._survey = DriveStatusReader(offload)
         self._task: asyncio.Task[None] | None = None
         self._stopping = False
@@ -198,11 +197,11 @@ class DriveSupervisor:
 
     # -- Lifecycle --
 
-    async def open(self) -> None:
+    async def open(self) -> list[DriveRejected]:
         """Open all drives that are present. Raises DriveRejected if the node must not start.
 
         A drive with a damaged identity, or with foreign content in place of an expected drive,
-        merely stays offline, unless that applies to all drives.
+        merely stays offline. Returns the errors of those drives, for `require_usable_drives`.
         """
         openings = [
             asyncio.ensure_future(self._open_slot(p, first=True)) for p in self._drive_slots
@@ -233,12 +232,7 @@ class DriveSupervisor:
                 raise error
             elif slot.drive is None and slot.condition is DriveCondition.MISSING:
                 log.warning("drive %s is missing: %s", slot.path, slot.reason)
-        unverified = [error for error in rejections if isinstance(error, IdentityUnverified)]
-        if rejections and (
-            len(rejections) == len(self._drive_slots)
-            or 2 * len(unverified) >= len(self._drive_slots)
-        ):
-            raise rejections[0]
+        return rejections
 
     async def _wait_for_drives_to_open(self) -> None:
         """Wait until all drives are open, or until the node can start without the slow ones."""

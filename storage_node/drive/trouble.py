@@ -1,7 +1,7 @@
 """Tells waiting clients when a node needs attention, so that they need not poll a healthy one."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable
 
 from storage_node.drive.slot import DriveSlot
 from storage_node.interface import DriveCondition
@@ -10,8 +10,8 @@ from storage_node.interface import DriveCondition
 class DriveProblemSignal:
     """An event that is set while one of a node's drives is not up or has a shard to repair."""
 
-    def __init__(self, slots: Sequence[DriveSlot]) -> None:
-        self._slots = slots
+    def __init__(self, is_healthy: Callable[[], bool]) -> None:
+        self.is_healthy = is_healthy
         self._raised = asyncio.Event()
         self._is_closed = False
 
@@ -21,7 +21,7 @@ class DriveProblemSignal:
 
     def update(self) -> None:
         """Set or clear the signal. Call this when a drive's state or damaged shards may change."""
-        if self._is_closed or not all(map(_is_drive_healthy, self._slots)):
+        if self._is_closed or not self.is_healthy():
             self._raised.set()
         else:
             self._raised.clear()
@@ -32,7 +32,7 @@ class DriveProblemSignal:
         self.update()
 
 
-def _is_drive_healthy(slot: DriveSlot) -> bool:
+def is_drive_healthy(slot: DriveSlot) -> bool:
     drive = slot.drive
     return (
         drive is not None

@@ -17,7 +17,6 @@ from itertools import islice
 from typing import NamedTuple
 
 import msgspec
-import xxhash
 
 from placement.ids import Slot
 from placement.key_chain import KeyChain, decode_keys
@@ -29,8 +28,7 @@ from placement.metastore.sqlite.commit_log import (
     decode_record,
     encode_record,
 )
-from storage_node.drive.committer import NodeBusy, PendingRecord, WriteOutcomeCollector
-from storage_node.drive.drive import Drive
+from storage_node.drive.appends import LogDrive, SegmentAppend, describe_puts
 from storage_node.drive.segments import list_segments, segment_path
 from storage_node.formats.bad_sectors import pread_skipping_bad_blocks
 from storage_node.formats.layout import SEGMENTS
@@ -47,12 +45,11 @@ from storage_node.formats.segment_record import (
     RecordKind,
     ScannedRecord,
     parse_record,
-    record_size_bytes,
 )
 from storage_node.formats.shard import decode_envelope
 from storage_node.interface import PutShardRequest, ShardOutcome
 from storage_node.io.files import FileLayer
-from storage_node.node import Node
+from storage_node.managed_node import ManagedNode
 
 PIECE_SIZE_BYTES = 96 << 10
 WINDOW_SIZE_BYTES = 1 << 20
@@ -66,7 +63,7 @@ _MAC_KEY_SIZE_BYTES = 32
 _PUT_RECORD_PREFIX = MAGIC + bytes([RECORD_VERSION, RecordKind.PUT])
 _STORED = ShardOutcome.STORED
 _PIECE_NUMBER_AND_COUNT = struct.Struct(">II")
-_SECRET_LABEL, _checksum = b"ostraka metadata log", xxhash.xxh3_64_intdigest
+_SECRET_LABEL = b"ostraka metadata log"
 
 
 class _LogPiece(NamedTuple):
@@ -101,56 +98,22 @@ def derive_log_secret(cluster_key: bytes) -> bytes:
 class LogAttachedShards:
     """Shards that are flushed together with a metadata log record, and their outcomes."""
 
-    __slots__ = (
-        "_offline_positions",
-        "_records",
-        "_ticket",
-        "blob",
-        "is_stored",
-        "outcomes",
-        "size_bytes",
-    )
+    __slots__ = ("appends", "blob", "is_stored", "outcomes", "size_bytes")
 
-    def __init__(self, node: Node, shards: Sequence[PutShardRequest], payload: memoryview) -> None:
+    def __init__(self, shards: Sequence[PutShardRequest], payload: memoryview) -> None:
         """Prepare one or more shards of a single blob. Raises ValueError for an invalid shard."""
-        self._ticket = WriteOutcomeCollector(len(shards), _ignore_outcomes)
-        self._records, self._offline_positions = node.prepare_records(shards, payload, self._ticket)
+        self.appends = describe_puts(shards, payload)
         self.blob: bytes = shards[0].blob
         self.size_bytes = len(payload)
         self.is_stored = False
-        self.outcomes = self._ticket.outcomes
-
-    def take(self, ended: Callable[[], None]) -> list[PendingRecord]:
-        """Hand over the shards' segment records, for the caller to submit to the committer.
-
-        `ended` is called when every shard is stored or has failed. Shards on offline drives fail
-        only when the caller calls `fail_offline_shards`.
-        """
-
-        def done(outcomes: list[ShardOutcome]) -> None:
-            self.is_stored = outcomes.count(_STORED) == len(outcomes)
-            del self._ticket  # break the reference cycle
-            ended()
-
-        self._ticket.done = done
-        segment_records, self._records = self._records, []
-        return segment_records
-
-    def fail_offline_shards(self) -> None:
-        """Report the outcome DRIVE_FAILED for the shards whose drives are offline."""
-        for position in self._offline_positions:
-            self._ticket.record_outcome(position, ShardOutcome.DRIVE_FAILED)
-
-
-def _ignore_outcomes(outcomes: list[ShardOutcome]) -> None:
-    """Do nothing. This is a placeholder callback until `LogAttachedShards.take` replaces it."""
+        self.outcomes = [ShardOutcome.DRIVE_FAILED] * len(shards)
 
 
 class MetadataLog:
     """Implements `CommitLog` by appending records to the drives of a node, one record at a time."""
 
     def __init__(
-        self, node: Node, secret: bytes, copies: int, drives: int, run: bytes = b""
+        self, node: ManagedNode, secret: bytes, copies: int, drives: int, run: bytes = b""
     ) -> None:
         """Create a log that writes each record to `copies` drives. `drives` counts offline ones
         too.
@@ -213,7 +176,7 @@ class _LogAppend:
 
     def __init__(
         self,
-        node: Node,
+        node: ManagedNode,
         secret: bytes,
         record: LogRecord | None,
         attached_shards: Sequence[AttachedShards],
@@ -233,7 +196,6 @@ class _LogAppend:
         self._pieces = [] if record is None else split_into_pieces(record, secret)
         self._tried: set[bytes] = set()
         self._stored_copies = 0
-        self._left = 0
 
     def begin(self, turn: int | None) -> None:
         """Submit the record and its shards in one commit group.
@@ -241,74 +203,41 @@ class _LogAppend:
         The record goes to the required number of drives, rotated by `turn`, or to all drives if
         `turn` is None.
         """
-        segment_records: list[PendingRecord] = []
-        self._left = len(self._cargo)
-        for attached in self._cargo:
-            segment_records += attached.take(self._count_completion)
-        if self._record is not None:
-            drives = self._node.drives_for_metadata_log()
-            flushed = {segment_record.drive for segment_record in segment_records}
-            if turn is not None:
-                # Prefer drives that are flushed anyway, and rotate so that every drive has recent
-                # records.
-                shift = turn % len(drives) if drives else 0
-                drives = drives[shift:] + drives[:shift]
-                drives.sort(key=lambda d: (d.health.is_full, d not in flushed))
-                drives = drives[: self._record.copies]
-            segment_records += self._make_log_records(drives)
-        self._submit(segment_records)
-        for attached in self._cargo:
-            attached.fail_offline_shards()
-        if not segment_records and not self._cargo:
-            self._finish_or_retry()
+        shards = [append for attached in self._cargo for append in attached.appends]
+        drives = [] if self._record is None else self._node.drives_for_metadata_log()
+        if self._record is not None and turn is not None and drives:
+            # Prefer drives that are flushed anyway, and rotate so that every drive has recent
+            # records.
+            flushed, shift = {shard.drive for shard in shards}, turn % len(drives)
+            drives = drives[shift:] + drives[:shift]
+            drives.sort(key=lambda drive: (drive.is_full, drive.id not in flushed))
+            drives = drives[: self._record.copies]
+        self._submit(shards, drives)
 
-    def _submit(self, segment_records: list[PendingRecord]) -> None:
-        if not segment_records:
-            return
-        try:
-            self._node.submit_log_records(segment_records)
-        except NodeBusy:  # the node was closed
-            for segment_record in segment_records:
-                segment_record.ticket.record_outcome(
-                    segment_record.position, ShardOutcome.DRIVE_FAILED
-                )
+    def _submit(self, shards: list[SegmentAppend], drives: Sequence[LogDrive]) -> None:
+        self._tried.update([drive.id for drive in drives])
+        pieces = [
+            SegmentAppend(drive.id, RecordKind.LOG, key, b"", memoryview(payload), self._target)
+            for drive in drives
+            for key, payload in self._pieces
+        ]
+        self._node.append_group(shards + pieces, partial(self._on_appended, drives))
 
-    def _make_log_records(self, drives: Collection[Drive]) -> list[PendingRecord]:
-        segment_records = []
+    def _on_appended(self, drives: Sequence[LogDrive], outcomes: list[ShardOutcome]) -> None:
+        start, cargo, self._cargo = 0, self._cargo, []
+        for attached in cargo:
+            count = len(attached.appends)
+            attached.outcomes[:] = outcomes[start : start + count]
+            attached.is_stored = attached.outcomes.count(_STORED) == count
+            start += count
+        count = len(self._pieces)
         for drive in drives:
-            self._tried.add(drive.id)
-            self._left += 1
-            ticket = WriteOutcomeCollector(
-                len(self._pieces), partial(self._on_copy_done, drive.identity.slot)
-            )
-            for position, (key, payload, checksum) in enumerate(self._pieces):
-                size, kind = record_size_bytes(0, len(payload)), RecordKind.LOG
-                segment_records.append(
-                    PendingRecord(
-                        drive,
-                        kind,
-                        key,
-                        ticket,
-                        position,
-                        size,
-                        payload=payload,
-                        checksum=checksum,
-                        target=self._target,
-                    )
-                )
-        return segment_records
-
-    def _on_copy_done(self, slot: int, outcomes: list[ShardOutcome]) -> None:
-        if outcomes.count(ShardOutcome.STORED) == len(outcomes):
-            assert self._record is not None
-            self._stored_copies += 1
-            self._flushed[slot] = self._record.after
-        self._count_completion()
-
-    def _count_completion(self) -> None:
-        self._left -= 1
-        if self._left == 0:
-            self._finish_or_retry()
+            if outcomes[start : start + count].count(_STORED) == count:
+                assert self._record is not None
+                self._stored_copies += 1
+                self._flushed[drive.slot] = self._record.after
+            start += count
+        self._finish_or_retry()
 
     def _finish_or_retry(self) -> None:
         record = self._record
@@ -319,11 +248,12 @@ class _LogAppend:
         if self._stored_copies + len(others) < record.copies:
             self._done(False)
             return
-        self._submit(self._make_log_records(others[: record.copies - self._stored_copies]))
+        others.sort(key=lambda drive: drive.is_full)
+        self._submit([], others[: record.copies - self._stored_copies])
 
 
-def split_into_pieces(record: LogRecord, secret: bytes) -> list[tuple[bytes, bytes, int]]:
-    """Split a log record into (key, payload, checksum) pieces.
+def split_into_pieces(record: LogRecord, secret: bytes) -> list[tuple[bytes, bytes]]:
+    """Split a log record into (key, payload) pieces.
 
     A payload holds a MAC over the key and the rest, the piece's number, the piece count, and a
     slice of the record.
@@ -337,7 +267,7 @@ def split_into_pieces(record: LogRecord, secret: bytes) -> list[tuple[bytes, byt
         chunk = data[number * PIECE_SIZE_BYTES : (number + 1) * PIECE_SIZE_BYTES]
         body = _PIECE_NUMBER_AND_COUNT.pack(number, count) + chunk
         payload = _compute_mac(secret, key, body) + body
-        pieces.append((key, payload, _checksum(payload)))
+        pieces.append((key, payload))
     return pieces
 
 

@@ -34,6 +34,7 @@ from storage_node.interface import (
 )
 from storage_node.rpc import wire
 from storage_node.rpc.bulk_connection import BULK_SIZE_BYTES_MIN, BulkConnection
+from storage_node.rpc.direct_connections import DirectConnections
 from storage_node.rpc.send_window import SendWindow
 from storage_node.rpc.wire import MessageDecoder, NodeVerb
 from storage_node.scrub_step import ScrubRequest, ScrubResult
@@ -122,6 +123,10 @@ class NodeClient:
         self._plain = plain
         self._rpc = rpc
         self._window = SendWindow()
+        self._direct = DirectConnections()
+
+    def has_drive_processes(self) -> bool:
+        return self._direct.layout is not None
 
     @property
     def local_reader(self) -> LocalNodeReader | None:
@@ -152,6 +157,9 @@ class NodeClient:
             priority, timeout_seconds = self.priority, BACKGROUND_TIMEOUT_SECONDS
         rpc = self._rpc if over is None else await over.choose(self._rpc)
         try:
+            direct = self._direct
+            if direct.layout and (split := await direct.plan(rpc, verb, header, payload)):
+                return await split.send(timeout_seconds, priority, self.is_probe)
             return await rpc.call(
                 verb,
                 header,
@@ -432,6 +440,7 @@ class NodeClient:
 
     async def reports(self) -> tuple[DriveReport, ...]:
         reply = await self._call(NodeVerb.REPORTS, wire.encode(wire.REPORT_FIELDS_ADDED))
+        self._direct.update(self._rpc, reply.payload)
         return tuple([wire.report_from_wire(report) for report in _decode_reports(reply.header)])
 
     async def watch_health(self) -> AsyncIterator[None]:
@@ -460,6 +469,7 @@ class NodeClient:
 
     async def close(self) -> None:
         await self._rpc.close()
+        await self._direct.close()
         for connection in (self._bulk, self._plain):
             if connection is not None:
                 await connection.close()

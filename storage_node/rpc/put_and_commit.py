@@ -7,7 +7,7 @@ side.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -22,6 +22,7 @@ from placement.rpc.client import Reply, RpcClient
 from placement.rpc.frames import RemoteError, RequestNotSent, ResponseLost
 from storage_node.interface import PutShardRequest, ShardOutcome
 from storage_node.rpc import wire
+from storage_node.rpc.bulk_connection import BULK_SIZE_BYTES_MIN
 from storage_node.rpc.wire import MessageDecoder, NodeVerb
 
 TIMEOUT_SECONDS = 30.0
@@ -75,7 +76,15 @@ class PutAndCommitClient:
     their number.
     """
 
-    def __init__(self, rpc: RpcClient, node: str, *, is_probe: bool = False) -> None:
+    def __init__(
+        self,
+        rpc: RpcClient,
+        node: str,
+        *,
+        is_probe: bool = False,
+        has_drive_processes: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._has_drive_processes = has_drive_processes
         self.node = node
         self._is_probe = is_probe
         self._rpc = rpc
@@ -83,6 +92,10 @@ class PutAndCommitClient:
         self._waiting: list[_PendingWrite] = []
         self._waiting_bytes = 0
         self._is_send_scheduled = False
+
+    def accepts(self, size_bytes: int) -> bool:
+        """Return whether a blob of this size should be sent with its transaction."""
+        return size_bytes < BULK_SIZE_BYTES_MIN or not self._has_drive_processes()
 
     async def put_and_commit(
         self, shards: list[PutShardRequest], payload: Sequence[Buffer], txn: Txn

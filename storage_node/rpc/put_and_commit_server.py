@@ -11,8 +11,8 @@ from placement.rpc.frames import ErrorCode
 from placement.rpc.server import Handler, Request
 from storage_node.drive.committer import NodeBusy
 from storage_node.interface import ShardOutcome
+from storage_node.managed_node import ManagedNode
 from storage_node.metadata_log.log import LogAttachedShards
-from storage_node.node import Node
 from storage_node.rpc import wire
 from storage_node.rpc.put_and_commit import PutAndCommitMessage, PutAndCommitResponse
 from storage_node.rpc.wire import MessageDecoder, NodeVerb
@@ -90,7 +90,7 @@ class _WritePromise:
         self._batch.add(self._number, PutAndCommitResponse(outcomes, result))
 
 
-def build_put_and_commit_handlers(node: Node, owner: MetadataOwner) -> Mapping[int, Handler]:
+def build_put_and_commit_handlers(node: ManagedNode, owner: MetadataOwner) -> Mapping[int, Handler]:
     """Return the PUT_AND_COMMIT handler, for the RpcServer of the node and the metastore."""
 
     def put_and_commit(request: Request) -> None:
@@ -121,7 +121,7 @@ def build_put_and_commit_handlers(node: Node, owner: MetadataOwner) -> Mapping[i
         shards = wire.require_batch_size(message.shards)
         txn = Txn(message.compares, message.success, message.failure)
         if shards and owner.accepts_attached_shards:
-            attached_shards = LogAttachedShards(node, shards, payload)
+            attached_shards = LogAttachedShards(shards, payload)
             promise.outcomes = attached_shards.outcomes
             owner.submit_to(txn, promise, attached_shards)
             return

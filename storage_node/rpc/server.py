@@ -19,6 +19,7 @@ from storage_node.interface import (
     ShardSearch,
     StagedShard,
 )
+from storage_node.managed_node import ManagedNode
 from storage_node.node import Node
 from storage_node.rpc import wire
 from storage_node.rpc.wire import MessageDecoder, NodeErrorCode, NodeVerb
@@ -92,11 +93,40 @@ def build_node_rpc_handlers(node: Node) -> Mapping[int, Handler]:
         NodeVerb.SCRUB: _with_error_frames(handlers.scrub),
         NodeVerb.REPORT_DAMAGE: _with_error_frames(handlers.report_damage),
         NodeVerb.DAMAGED: _with_error_frames(handlers.damaged),
-        NodeVerb.REPORTS: _with_error_frames(handlers.reports),
-        NodeVerb.STATS: _with_error_frames(handlers.stats),
-        NodeVerb.ECHO: _with_error_frames(handlers.echo),
         NodeVerb.TIME_FLUSH: _with_error_frames(handlers.time_flush),
-        NodeVerb.WAIT_FOR_TROUBLE: _with_error_frames(handlers.wait_for_drive_problem),
+        **build_status_handlers(node),
+    }
+
+
+def build_status_handlers(
+    node: ManagedNode, describe_layout: Callable[[], wire.ProcessLayout] | None = None
+) -> Mapping[int, Handler]:
+    """Return the handlers of the requests that concern a whole node, and touch no drive."""
+
+    async def reports(request: Request) -> None:
+        added = _decode_reports_request(request.header) or 0
+        await node.refresh()
+        reports = [wire.report_to_wire(report, added=added) for report in node.reports()]
+        layout = () if describe_layout is None else [wire.encode(describe_layout())]
+        request.reply(wire.encode(reports), layout)
+
+    async def wait_for_drive_problem(request: Request) -> None:
+        await node.trouble.wait()
+        request.end()
+
+    async def stats(request: Request) -> None:
+        await node.refresh()
+        request.reply(wire.encode(node.stats()))
+
+    async def echo(request: Request) -> None:
+        await request.connection.wait_until_writable()
+        request.reply(wire.encode(None), [request.payload])
+
+    return {
+        NodeVerb.REPORTS: _with_error_frames(reports),
+        NodeVerb.STATS: _with_error_frames(stats),
+        NodeVerb.ECHO: _with_error_frames(echo),
+        NodeVerb.WAIT_FOR_TROUBLE: _with_error_frames(wait_for_drive_problem),
     }
 
 
@@ -319,22 +349,6 @@ class _NodeHandlers:
     async def damaged(self, request: Request) -> None:
         results = await self._node.damaged(min(_decode_limit(request.header), wire.BATCH_COUNT_MAX))
         request.reply(wire.encode([(drive, s.blob, s.index) for drive, s in results]))
-
-    async def reports(self, request: Request) -> None:
-        added = _decode_reports_request(request.header) or 0
-        reports = [wire.report_to_wire(report, added=added) for report in self._node.reports()]
-        request.reply(wire.encode(reports))
-
-    async def wait_for_drive_problem(self, request: Request) -> None:
-        await self._node.trouble.wait()
-        request.end()
-
-    async def stats(self, request: Request) -> None:
-        request.reply(wire.encode(self._node.stats()))
-
-    async def echo(self, request: Request) -> None:
-        await request.connection.wait_until_writable()
-        request.reply(wire.encode(None), [request.payload])
 
     async def time_flush(self, request: Request) -> None:
         drive = self._node.drives[_decode_drive_id(request.header)]

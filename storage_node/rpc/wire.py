@@ -149,6 +149,14 @@ class DriveReportMessage(msgspec.Struct, array_like=True, gc=False):
     history: bytes = b""
 
 
+class ProcessLayout(msgspec.Struct, array_like=True):
+    """How a node has divided its drives among processes. It is a REPORTS response's payload."""
+
+    names: list[str]
+    """The name with which each process greets clients. Every start of the node has new names."""
+    drives: dict[DriveId, int]
+
+
 T = TypeVar("T")
 
 _encoder = msgspec.msgpack.Encoder()

@@ -310,7 +310,7 @@ class LogSimulation:
                 PutShardRequest(drive, blob, index, encode_envelope(envelope), 0, len(body))
             )
         self.blobs[number] = blob
-        return LogAttachedShards(self.node, shards, memoryview(body))
+        return LogAttachedShards(shards, memoryview(body))
 
     async def _run(self, txn: Txn, attached_shards: LogAttachedShards | None) -> bool | None:
         """Run a transaction. Return True if it was applied, False if it failed, and None if

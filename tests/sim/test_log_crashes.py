@@ -178,11 +178,11 @@ def failed_batches_are_not_voided(patch: Patch) -> None:
 
 def one_copy(patch: Patch) -> None:
     """Acknowledge a record as soon as a single drive has it."""
-    parts = metadata_log._LogAppend._make_log_records
+    submit = metadata_log._LogAppend._submit
     patch.setattr(
         metadata_log._LogAppend,
-        "_make_log_records",
-        lambda self, drives: parts(self, list(drives)[:1]),
+        "_submit",
+        lambda self, shards, drives: submit(self, shards, drives[:1]),
     )
     patch.setattr(metadata_log._LogAppend, "_finish_or_retry", lambda self: self._done(True))
 

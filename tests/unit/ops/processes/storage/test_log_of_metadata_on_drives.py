@@ -7,7 +7,7 @@ import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 import pytest
@@ -143,7 +143,7 @@ def test_unreadable_region_does_not_hide_the_last_batch(store: Store) -> None:
                 if needs:
                     body = body_of(b"x")
                     drives = [report.drive for report in log._node.reports()]
-                    await put_shards(log._node, copies(drives, blob, body, 1), [body])
+                    await put_shards(cast("Node", log._node), copies(drives, blob, body, 1), [body])
                 record = LogRecord(1, 5, number, number + 1, 1, [put], needs=needs)
                 log.append(record, (), appended.set_result)
                 assert await appended
