@@ -2,7 +2,6 @@
 
 import ipaddress
 import socket
-from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -122,7 +121,6 @@ def node(
         run_node,
     )
     from ops.processes.sockets import open_port
-    from ops.processes.startup import run_cluster_process
     from placement.rpc.handshake import parse_address
 
     configure_logging(logs, "node")
@@ -151,7 +149,7 @@ def node(
             if admin_port is None
             else open_port(bind, admin_port, "--admin-port"),
         )
-    raise typer.Exit(run_cluster_process("node", partial(run_node, options)))
+    raise typer.Exit(run_node(options))
 
 
 @with_option_groups

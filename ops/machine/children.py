@@ -180,7 +180,7 @@ class Machine:
             admin_listener=open_port(settings.bind, health_port, "--cluster-port"),
             machine_addresses=(settings.address, *settings.former_addresses),
         )
-        return run_cluster_process("node", partial(run_node, options), link.heartbeat)
+        return run_node(options, link.heartbeat)
 
     def _client_settings(self) -> ClusterSettings:
         """Return how the gateway and the keeper reach the cluster. Raises ConfigError."""

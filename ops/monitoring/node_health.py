@@ -10,7 +10,7 @@ from ops.monitoring.process_counters import MonotonicCounters
 from ops.runtime.process_metrics import ProcessMonitor
 from placement.runtime.tls import check_loaded_certificates
 from storage_node.interface import LOST, DriveReport
-from storage_node.node import Node
+from storage_node.managed_node import ManagedNode
 
 
 class NodeHealth:
@@ -21,11 +21,11 @@ class NodeHealth:
     """
 
     def __init__(self, watch: ProcessMonitor) -> None:
-        self.node: Node | None = None
+        self.node: ManagedNode | None = None
         self.name = ""
         self.settling: Callable[[], Awaitable[str]] | None = None
         """Returns why the cluster has not settled since the node's start."""
-        self._watch = watch
+        self.watch = watch
         self._grown = MonotonicCounters()
 
     async def why_unready(self) -> str:
@@ -46,7 +46,8 @@ class NodeHealth:
 
     async def metrics(self) -> bytes:
         """Render the node's metrics. Drives are labeled NODE:PATH, as gateways label them."""
-        counts = StoreCounts(node=self.name, processes=(self._watch.counts(),))
+        usage = self.watch.counts()
+        counts = StoreCounts(node=self.name, processes=(usage, *usage.children))
         if self.node is not None and self.name:
             counts.drives = tuple(self._with_node_name(report) for report in self.node.reports())
             counts.certificates = {f"node {self.name}": check_loaded_certificates()}

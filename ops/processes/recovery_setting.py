@@ -9,25 +9,28 @@ from gateway.metadata.watched_cache import WatchedCache
 from placement.metastore.interface import Metastore
 from placement.recovery_speed import parse_recovery_speed
 from placement.runtime.clock import SystemClock, SystemRandomness
-from storage_node.node import Node
+from storage_node.managed_node import ManagedNode
 
 log = logging.getLogger("ostraka.node")
 
 
-def follow_recovery_speed(metastore: Metastore, node: Node) -> WatchedCache:
+def follow_recovery_speed(metastore: Metastore, node: ManagedNode) -> WatchedCache:
     """Start watching the setting, and return the watch, which the caller must close."""
+    current = parse_recovery_speed(StoreSettings().recovery_speed)
 
     def apply(key: bytes, value: bytes | None) -> None:
+        nonlocal current
         if key != keys.STORE_SETTINGS:
             return
         try:
             settings = StoreSettings() if value is None else decode(StoreSettings, value)
         except RecordError as error:
-            log.warning("the recovery speed stays %s: %s", node.budget.speed, error)
+            log.warning("the recovery speed stays %s: %s", current, error)
             return
-        if (speed := parse_recovery_speed(settings.recovery_speed)) is not node.budget.speed:
+        if (speed := parse_recovery_speed(settings.recovery_speed)) is not current:
             log.info("the recovery speed is now %s", speed)
-            node.budget.speed = speed
+            current = speed
+            node.set_recovery_speed(speed)
 
     watch = WatchedCache(
         metastore,

@@ -5,6 +5,7 @@ import contextlib
 import importlib
 import os
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
 from functools import cache, partial
 
 import msgspec
@@ -65,12 +66,20 @@ def preload_role(role: str) -> None:
             importlib.import_module(name)
 
 
-def load_role(role: str) -> RoleMain:
-    """Import a role's modules and return its main function. Other roles' modules stay unloaded."""
-    if role == "storage":
-        from ops.processes.storage.process import run_storage
+def load_role(role: str) -> Callable[[ProcessSettings], AbstractContextManager[Main]]:
+    """Import a role's modules, and return what provides its main function to a new process.
 
-        return run_storage
+    Other roles' modules stay unloaded.
+    """
+    if role == "storage":
+        from ops.processes.storage.process import prepare_storage
+
+        return prepare_storage
+    main = _load_main(role)
+    return lambda settings: contextlib.nullcontext(partial(main, settings))
+
+
+def _load_main(role: str) -> RoleMain:
     if role == "worker":
         from ops.processes.worker import run_worker
 
@@ -100,7 +109,8 @@ def _run_role(settings: ProcessSettings, link: SupervisorLink) -> int:
         settings = msgspec.structs.replace(settings, initial_buckets=())
         cluster_key = reread_cluster_key(settings.cluster_key_file, settings.cluster_key)
         settings = msgspec.structs.replace(settings, cluster_key=cluster_key)
-    return run_supervised(partial(load_role(settings.role), settings), link)
+    with load_role(settings.role)(settings) as main:
+        return run_supervised(main, link)
 
 
 def run_supervised(main: Main, link: SupervisorLink) -> int:

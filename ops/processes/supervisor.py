@@ -36,6 +36,8 @@ STALL_SECONDS = 3.0
 HUNG_DEFAULT_SECONDS = 30.0
 HUNG_SECONDS_MIN = 5.0
 HUNG_SECONDS_MAX = 3600.0
+DRIVE_OWNER_FACTOR = 2
+"""How many times longer than others a process with drives may hang."""
 KILL_WAIT_SECONDS = 10.0
 """How long to wait for a killed child before replacing it anyway. A process that is blocked on a
 disk in the kernel dies only when the disk responds."""
@@ -43,6 +45,12 @@ _BACKOFF_SECONDS_MIN = 0.2
 _BACKOFF_SECONDS_MAX = 10.0
 _STABLE_UPTIME_SECONDS = 30.0
 """The time that a child must run for its restart back-off to be reset."""
+
+
+def read_hung_seconds() -> float:
+    return seconds_from_environment(
+        HUNG_SECONDS, HUNG_DEFAULT_SECONDS, HUNG_SECONDS_MIN, HUNG_SECONDS_MAX
+    )
 
 
 class StartFailed(Exception):
@@ -127,9 +135,7 @@ class Supervisor:
     def __init__(self, children: Sequence[ChildProcessSpec], report: Callable[[str], None]) -> None:
         self._states = {child.name: _ChildState(child) for child in children}
         self._report = report
-        self._hung_seconds = seconds_from_environment(
-            HUNG_SECONDS, HUNG_DEFAULT_SECONDS, HUNG_SECONDS_MIN, HUNG_SECONDS_MAX
-        )
+        self._hung_seconds = read_hung_seconds()
         self.is_stopping = False
         self._got_sighup = self._outlives_terminal = False
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -285,7 +291,9 @@ class Supervisor:
             silent_seconds = state.heartbeat.check(now)
             if silent_seconds >= STALL_SECONDS:
                 child.on_unavailable()
-            if silent_seconds >= self._hung_seconds * (2 if child.owns_drives else 1):
+            if silent_seconds >= self._hung_seconds * (
+                DRIVE_OWNER_FACTOR if child.owns_drives else 1
+            ):
                 self._report(
                     f"{child.name} has not responded for {silent_seconds:.0f} s; killing it"
                 )

@@ -14,6 +14,7 @@ from ops.config.environment import (
     LIFECYCLE_DAY_SECONDS,
     METADATA_PASSWORD,
     NODE_CA,
+    NODE_PROCESSES,
     POD_ACCESS_KEY,
     ROOT_ACCESS_KEY,
     ROOT_ACCESS_KEY_FILE,
@@ -61,6 +62,8 @@ def describe_environment_variables() -> dict[str, str]:
         " 0 turns the canary off.",
         HUNG_SECONDS: "Seconds after which a supervisor restarts a hung process (5 to"
         " 3600; default 30). Storage processes and nodes get twice as long.",
+        NODE_PROCESSES: "Number of processes among which `serve`, `up` and `node` divide a machine's"
+        " drives (1 to 99; default: [by CPUs and drives](sizing.md#drive-processes)).",
     }
     descriptions[ROTATED_SECRETS] = (
         "Directory in which the Helm chart mounts rotated keys. They take precedence over root's keys "

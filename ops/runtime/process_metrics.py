@@ -49,12 +49,15 @@ class ProcessResourceUsage(msgspec.Struct, array_like=True, frozen=True):
     loop_lag_seconds: float
     commits: dict[str, CommitStats] = {}
     metadata: MetadataStats | None = None
+    children: "tuple[ProcessResourceUsage, ...]" = ()
+    """The usage of a node's drive processes."""
 
 
 class ProcessMonitor:
     """Measures the CPU time, memory and event loop lag of the current process."""
 
     def __init__(self, name: str) -> None:
+        self.child_usage: Callable[[], tuple[ProcessResourceUsage, ...]] = tuple
         self._name = name
         self._worst = [0.0, 0.0]
         self._samples = 0
@@ -93,6 +96,7 @@ class ProcessMonitor:
             self.loop_lag_seconds,
             commits or {},
             metadata,
+            self.child_usage(),
         )
 
     def handler(

@@ -27,6 +27,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
 
+from ops.config.environment import NODE_PROCESSES
 from placement.runtime.clock import SystemRandomness
 from storage_node.formats.layout import INDEX_NAME
 from tests.support import warm_start
@@ -371,7 +372,11 @@ class LocalCluster:
         return self
 
     def _environment_of(self, kind: str) -> dict[str, str]:
-        clean = {k: v for k, v in os.environ.items() if not k.startswith("OSTRAKA_")}
+        clean = {
+            k: v
+            for k, v in os.environ.items()
+            if not k.startswith("OSTRAKA_") or k == NODE_PROCESSES
+        }
         if kind == "etcd":
             return clean
         own = {

@@ -20,6 +20,7 @@ from botocore.config import Config
 from typer.testing import CliRunner, Result
 
 from ops.cli.admin.main import admin
+from ops.config.environment import NODE_PROCESSES
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
 from tests.support.local_cluster import kill_group
@@ -33,7 +34,7 @@ PROGRAM = "from ops.cli import main; getattr(main, 'main', main)()"
 CLEAN_ENVIRONMENT = {
     name: value
     for name, value in os.environ.items()
-    if not name.startswith(("OSTRAKA_", "AWS_", "S3_"))
+    if not name.startswith(("OSTRAKA_", "AWS_", "S3_")) or name == NODE_PROCESSES
 }
 
 

@@ -122,7 +122,7 @@ class ServeDeployment:
         counts.processes += (watch.counts(),)
         with contextlib.suppress(PeerUnavailable, MetastoreUnavailable):
             storage = await read_storage_process_usage(self._clients)
-            counts.processes += (storage,)
+            counts.processes += (storage, *storage.children)
             counts.drive_counts, shards = await self._node_counts(counts.drives, counts.requests)
             own = storage.commits.get("metadata", CommitStats(0, 0, 0.0))
             metadata = commit_counts("metadata", own, self._grown)

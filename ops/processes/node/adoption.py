@@ -16,7 +16,7 @@ from placement.ids import DriveId
 from placement.membership.drive_paths import last_drive_at
 from placement.metastore.interface import Metastore
 from placement.rpc.server import Request
-from storage_node.node import Node
+from storage_node.managed_node import ManagedNode
 from storage_node.rpc import wire
 from storage_node.rpc.wire import MessageDecoder
 
@@ -24,7 +24,7 @@ _decode_adopt_request: MessageDecoder[tuple[bytes, bool]] = MessageDecoder(tuple
 
 
 def build_adopt_drive_handler(
-    node: Node, membership: Metastore, name: str, cluster_id: bytes
+    node: ManagedNode, membership: Metastore, name: str, cluster_id: bytes
 ) -> Callable[[Request], Awaitable[None]]:
     """Return the handler of `NodeVerb.ADOPT`, which makes a new drive replace a dead one.
 
@@ -33,6 +33,7 @@ def build_adopt_drive_handler(
     """
 
     async def adopt(dead: DriveId, *, no_mount: bool) -> None:
+        await node.refresh()
         drive_report = next((report for report in node.reports() if report.drive == dead), None)
         if drive_report is None:
             raise DriveReplacementError("the node no longer has this drive", "drive_not_on_node")

@@ -21,6 +21,10 @@ from ops.config.process_settings import ClusterSettings
 from ops.config.serve import DRIVES_MAX
 from ops.errors import OperationFailed, convert_errors
 from ops.monitoring.node_health import NodeHealth
+from ops.processes.drives.drive_process import PortSecurity
+from ops.processes.drives.opening import OpenedNode, open_node
+from ops.processes.drives.pool import DriveProcessPool, fork_drive_processes
+from ops.processes.heartbeats import Heartbeat
 from ops.processes.node.adoption import build_adopt_drive_handler
 from ops.processes.node.drives import (
     DriveReplacer,
@@ -32,6 +36,7 @@ from ops.processes.node.restart_gate import RestartGate
 from ops.processes.node.stats import build_stats_handler, count_gateway_connections
 from ops.processes.output import print_status
 from ops.processes.recovery_setting import follow_recovery_speed
+from ops.processes.startup import run_cluster_process
 from ops.runtime.process_metrics import ProcessMonitor
 from ops.store.cluster_settings import open_cluster
 from ops.store.drive_detection import detect_drive_class
@@ -58,13 +63,11 @@ from placement.rpc.sockets import local_socket_name
 from placement.runtime.clock import SystemClock, SystemRandomness, call_at_tick, pause_until_tick
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 from placement.runtime.tls import server_context
+from storage_node.drive.lock import PrelockedFiles
 from storage_node.drive.recovery import read_boot_id
 from storage_node.drive.supervisor import DriveConfig, NodeConfig, OnAdopted
-from storage_node.formats.identity import DriveRejected
 from storage_node.interface import HEARTBEAT_SECONDS, LOST, DriveCondition, DriveReport
-from storage_node.io.files import OsFileLayer
-from storage_node.node import Node
-from storage_node.rpc.server import build_node_rpc_handlers
+from storage_node.managed_node import ManagedNode
 from storage_node.rpc.wire import PLAIN_VERBS, NodeVerb
 
 DRIVE_REPORT_INTERVAL_SECONDS = 1.0
@@ -104,8 +107,20 @@ class NodeOptions:
     """Under `ostraka up`, the machine's address and those that it is moving from."""
 
 
-async def run_node(options: NodeOptions, stop: asyncio.Event, ready: Callable[[], None]) -> None:
-    """Run a storage node until `stop` is set or another process takes its name."""
+def run_node(options: NodeOptions, heartbeat: Heartbeat | None = None) -> int:
+    """Run a storage node until it is stopped or another takes its name. Return the exit status."""
+    admin = [] if options.admin_listener is None else [options.admin_listener.fileno()]
+    with fork_drive_processes(len(options.drives), _port_security(options), admin) as pool:
+        return run_cluster_process("node", partial(_run_main_process, options, pool), heartbeat)
+
+
+def _port_security(options: NodeOptions) -> PortSecurity:
+    return PortSecurity(options.tls, PLAIN_VERBS if options.plain_shard_transfers else ())
+
+
+async def _run_main_process(
+    options: NodeOptions, pool: DriveProcessPool, stop: asyncio.Event, ready: Callable[[], None]
+) -> None:
     watch = ProcessMonitor("node").start()
     health = NodeHealth(watch)
     async with contextlib.AsyncExitStack() as stack:
@@ -115,11 +130,15 @@ async def run_node(options: NodeOptions, stop: asyncio.Event, ready: Callable[[]
             port = AdminPortServer(options.admin_listener, app)
             await port.start()
             stack.push_async_callback(port.stop)
-        await _serve_node(options, health, stop, ready)
+        await _serve_node(options, pool, health, stop, ready)
 
 
 async def _serve_node(
-    options: NodeOptions, health: NodeHealth, stop: asyncio.Event, ready: Callable[[], None]
+    options: NodeOptions,
+    pool: DriveProcessPool,
+    health: NodeHealth,
+    stop: asyncio.Event,
+    ready: Callable[[], None],
 ) -> None:
     clock, randomness = SystemClock(), SystemRandomness()
     cluster_id = await read_cluster_id(options.drives)
@@ -135,21 +154,21 @@ async def _serve_node(
         cluster = await wait_for_metadata(partial(_read_current_cluster_record, metastore, cluster))
         drives = await configure_drives(options.drives, before)
         replacer = DriveReplacer(metastore, name, options.host, options.zone)
-        node = await _open_node(drives, cluster, clock, randomness, replacer.replace_drive)
+        opened = await _open_node(pool, drives, cluster, key, replacer.replace_drive)
+        node, health.watch.child_usage = opened.node, opened.child_usage
         stack.push_async_callback(node.close)
         stack.callback(setattr, health, "node", None)
         _reject_duplicate_drives(node.reports())
         stack.push_async_callback(follow_recovery_speed(metastore, node).close)
         run = randomness.token(8)
         verbs: dict[int, Handler] = {
-            **build_node_rpc_handlers(node),
             NodeVerb.ADOPT: build_adopt_drive_handler(node, membership, name, cluster.cluster_id),
             NodeVerb.WAIT_FOR_TROUBLE: partial(_send_heartbeats_while_healthy, node),
             NodeVerb.STATS: build_stats_handler(
                 node, options.advertise_host, run, clock, key.chain
             ),
         }
-        server = RpcServer(verbs, name=node_server_name(name))
+        server = opened.build_server(verbs, node_server_name(name))
         stack.push_async_callback(server.close)
         stack.callback(node.trouble.close)
         record = _node_record(options, await _listen(server, options, key), run, clock)
@@ -190,7 +209,7 @@ async def _serve_node(
         upload_seconds = max(stopping.result(), UPLOAD_DRAIN_SECONDS)
 
 
-async def _send_heartbeats_while_healthy(node: Node, request: Request) -> None:
+async def _send_heartbeats_while_healthy(node: ManagedNode, request: Request) -> None:
     """Stream heartbeats to a client until a drive is not up or has a shard to repair."""
     timer: asyncio.TimerHandle
 
@@ -209,10 +228,9 @@ async def _send_heartbeats_while_healthy(node: Node, request: Request) -> None:
 
 async def _listen(server: RpcServer, options: NodeOptions, key: ClusterKey) -> int:
     """Open the node's port and return its number. Raises OperationFailed."""
-    plain_verbs = PLAIN_VERBS if options.plain_shard_transfers else ()
     try:
         return await server.listen_tcp(
-            choose_rpc_host(options.listen_host), options.listen_port, key, options.tls, plain_verbs
+            choose_rpc_host(options.listen_host), options.listen_port, key, *_port_security(options)
         )
     except OSError as error:
         where = format_address(options.listen_host, options.listen_port)
@@ -258,12 +276,13 @@ async def _wait_to_stop(
 
 
 async def _unregister_and_drain(
-    registrar: NodeRegistrar, node: Node, clock: SystemClock, upload_seconds: float
+    registrar: NodeRegistrar, node: ManagedNode, clock: SystemClock, upload_seconds: float
 ) -> None:
     """Unregister the node, so that no new writes come, and let the running uploads finish."""
     await registrar.close()
     await clock.sleep(PORT_CLOSE_DELAY_SECONDS)
     deadline = clock.monotonic() + upload_seconds
+    await node.refresh()
     while node.stats()["staged"] and clock.monotonic() < deadline:
         await clock.sleep(PORT_CLOSE_DELAY_SECONDS)
 
@@ -289,7 +308,7 @@ async def _read_current_cluster_record(
 
 
 async def _publish_drives_until(
-    stopping: asyncio.Task[object], registrar: NodeRegistrar, record: NodeRecord, node: Node
+    stopping: asyncio.Task[object], registrar: NodeRegistrar, record: NodeRecord, node: ManagedNode
 ) -> None:
     """Keep the drives' records in etcd up to date until `stopping` is done. Raises OperationFailed."""
     known: dict[bytes, DriveRecord] = {}
@@ -304,7 +323,7 @@ async def _publish_drives_until(
 
 
 async def _record_drive_paths(
-    membership: Metastore, name: str, node: Node, drives: Sequence[DriveConfig]
+    membership: Metastore, name: str, node: ManagedNode, drives: Sequence[DriveConfig]
 ) -> None:
     """Record in etcd which drive is at each path, whenever that changes. Runs until cancelled."""
     slots = {drive.path: drive.slot for drive in drives}
@@ -359,17 +378,16 @@ def _drive_records(
 
 
 async def _open_node(
+    pool: DriveProcessPool,
     drives: tuple[DriveConfig, ...],
     cluster: ClusterRecord,
-    clock: SystemClock,
-    randomness: SystemRandomness,
+    key: ClusterKey,
     on_adopted: OnAdopted,
-) -> Node:
+) -> OpenedNode:
     config = NodeConfig(
         cluster.cluster_id, cluster.incarnation, drives, optional_drives=len(drives) - 1
     )
-    with convert_errors(DriveRejected, to=OperationFailed):
-        return await Node.open(config, OsFileLayer(), clock, randomness, on_adopted=on_adopted)
+    return await open_node(pool, config, PrelockedFiles(()), on_adopted, keys=key.chain)
 
 
 def _reject_duplicate_drives(reports: Sequence[DriveReport]) -> None:

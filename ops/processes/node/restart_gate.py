@@ -36,7 +36,7 @@ from placement.rpc.client import RpcClient
 from placement.rpc.handshake import TcpEndpoint
 from placement.runtime.clock import Clock
 from storage_node.interface import LOST, READABLE, DriveCondition, DriveReport
-from storage_node.node import Node
+from storage_node.managed_node import ManagedNode
 from storage_node.rpc.client import RemoteNodeClient
 
 PEER_CONNECT_TIMEOUT_SECONDS = 2.0
@@ -51,7 +51,7 @@ class RestartGate:
     def __init__(
         self,
         name: str,
-        node: Node,
+        node: ManagedNode,
         registrar: NodeRegistrar,
         membership: Metastore,
         metastore: Metastore,

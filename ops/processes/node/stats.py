@@ -18,7 +18,7 @@ from placement.key_chain import KeyChain
 from placement.rpc.server import Request, RpcServer
 from placement.runtime.clock import Clock
 from placement.runtime.tls import check_loaded_certificates
-from storage_node.node import Node
+from storage_node.managed_node import ManagedNode
 from storage_node.rpc import wire
 
 _GATEWAY_CLIENT_KIND = "gateway"
@@ -34,7 +34,7 @@ class _Client(NamedTuple):
 
 
 def build_stats_handler(
-    node: Node, own_host: str, run: bytes, clock: Clock, key_chain: KeyChain
+    node: ManagedNode, own_host: str, run: bytes, clock: Clock, key_chain: KeyChain
 ) -> Callable[[Request], Awaitable[None]]:
     """Return the `STATS` handler. It also reports on the connected gateways, which are not
     registered anywhere else.
@@ -42,6 +42,8 @@ def build_stats_handler(
     build, directories, started_at = build_id(), EmptyDirectoryFinder(), clock.monotonic()
 
     async def handle(request: Request) -> None:
+        key_id = key_chain.newest_id
+        await node.refresh()  # afterward, the drive processes have that key too
         empty, server = await directories.find(node.reports()), request.connection.server
         clients = {
             (f"{one.kind} at {one.host or own_host}", one)
@@ -60,7 +62,7 @@ def build_stats_handler(
             "run": run.hex(),
             "clients": sorted({(name, one.build) for name, one in clients}),
             "clients_without_database": [name for name, one in clients if not one.has_database],
-            "key_id": key_chain.newest_id,
+            "key_id": key_id,
             "clients_without_key": [name for name, one in clients if one.lacks_key],
             "empty_directories": msgspec.to_builtins(empty),
             "certificates": msgspec.to_builtins(check_loaded_certificates()),

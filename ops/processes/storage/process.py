@@ -3,8 +3,9 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -18,7 +19,10 @@ from ops.config.credentials import Credentials, Secret
 from ops.config.errors import ConfigError
 from ops.config.process_settings import ProcessSettings
 from ops.errors import OperationFailed, convert_errors
+from ops.processes.drives.opening import OpenedNode, open_node
+from ops.processes.drives.pool import DriveProcessPool, fork_drive_processes
 from ops.processes.recovery_setting import follow_recovery_speed
+from ops.processes.startup import Main
 from ops.processes.storage.store_drives import (
     ServeMapStore,
     StoreDrives,
@@ -59,13 +63,10 @@ from placement.runtime.cpu_pressure import CpuPressureMeter
 from placement.runtime.supervised_tasks import run_until_first_ends
 from placement.schemes import Scheme
 from storage_node.drive.supervisor import DriveAdmission, DriveConfig, NodeConfig
-from storage_node.formats.identity import DriveRejected
 from storage_node.interface import LOST, DriveCondition, DriveReport
-from storage_node.io.files import OsFileLayer
+from storage_node.managed_node import ManagedNode
 from storage_node.metadata_log.log import MetadataLog, derive_log_secret
-from storage_node.node import Node
 from storage_node.rpc.put_and_commit_server import build_put_and_commit_handlers
-from storage_node.rpc.server import build_node_rpc_handlers
 
 log = logging.getLogger("ostraka.storage")
 
@@ -74,19 +75,32 @@ class _DamageFoundDuringStart(OperationFailed):
     """The metadata file opened, but a later step of the start found it damaged."""
 
 
-async def run_storage(
-    settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
+@contextlib.contextmanager
+def prepare_storage(settings: ProcessSettings) -> Iterator[Main]:
+    """Fork the drive processes, if any, and provide the storage process's main function."""
+    with fork_drive_processes(1 if settings.is_sandbox else len(settings.drives)) as pool:
+        yield partial(_run_storage, pool, settings)
+
+
+async def _run_storage(
+    pool: DriveProcessPool,
+    settings: ProcessSettings,
+    stop: asyncio.Event,
+    ready: Callable[[], None],
 ) -> None:
     """Open the metadata and the drives, and serve them until `stop` is set."""
     try:
-        await _open_and_serve(settings, stop, ready)
+        await _open_and_serve(pool, settings, stop, ready)
     except _DamageFoundDuringStart as error:
         log.warning("opening the metadata again, which rebuilds it: %s", error)
-        await _open_and_serve(settings, stop, ready)
+        await _open_and_serve(pool, settings, stop, ready)
 
 
 async def _open_and_serve(
-    settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
+    pool: DriveProcessPool,
+    settings: ProcessSettings,
+    stop: asyncio.Event,
+    ready: Callable[[], None],
 ) -> None:
     clock, randomness = SystemClock(), SystemRandomness()
     listed, removed = read_drive_list(settings)
@@ -107,7 +121,11 @@ async def _open_and_serve(
         incarnation, admission = await record_store_start(
             settings, survey, owner, incarnation, randomness
         )
-        node = await _open_node(settings, incarnation, cluster_map, maps, survey.files, admission)
+        config = _node_config(settings, incarnation, cluster_map, admission)
+        opened = await open_node(
+            pool, config, survey.files, maps.record_replacement, keeps_log=True
+        )
+        node = opened.node
         survey.files.release()
         drives = StoreDrives(settings, owner, node, clock)
         mark_writer = MetadataRevisionRecorder(settings.cluster_id, incarnation, owner, node)
@@ -133,7 +151,7 @@ async def _open_and_serve(
             admission.flushed = drives.metadata_log.flushed
             clear_metadata_choice(settings, survey)
             watch = ProcessMonitor("storage").start()
-            server = _build_rpc_server(node, owner, drives, watch)
+            server = _build_rpc_server(opened, owner, drives, watch)
             await server.listen_unix(settings.storage_socket)
             if held is not None:
                 await recover_recent_objects(settings)
@@ -162,7 +180,7 @@ async def _open_and_serve(
         raise SystemExit("the metadata store failed and must be reopened")
 
 
-def _has_lost_shards(map_at_start: ClusterMap | None, node: Node) -> bool:
+def _has_lost_shards(map_at_start: ClusterMap | None, node: ManagedNode) -> bool:
     """Return whether more drives are missing or were replaced than the scheme tolerates."""
     if map_at_start is None:
         return False
@@ -175,7 +193,7 @@ def _has_lost_shards(map_at_start: ClusterMap | None, node: Node) -> bool:
 async def _update_map(
     settings: ProcessSettings,
     maps: ServeMapStore,
-    node: Node,
+    node: ManagedNode,
     map_at_start: ClusterMap | None,
     removed: Collection[Slot],
 ) -> ClusterMap:
@@ -196,13 +214,13 @@ async def _update_map(
 
 
 def _build_rpc_server(
-    node: Node, owner: SqliteMetastore, drives: StoreDrives, watch: ProcessMonitor
+    opened: OpenedNode, owner: SqliteMetastore, drives: StoreDrives, watch: ProcessMonitor
 ) -> RpcServer:
-    return RpcServer(
+    watch.child_usage = opened.child_usage
+    return opened.build_server(
         {
-            **build_node_rpc_handlers(node),
             **serve_metastore(owner),
-            **build_put_and_commit_handlers(node, owner),
+            **build_put_and_commit_handlers(opened.node, owner),
             StorageVerb.PROCESS_STATS: watch.handler(
                 lambda: {"metadata": _commit_stats(owner)}, lambda: _metadata_stats(owner)
             ),
@@ -228,7 +246,7 @@ async def _request_repair(
 async def _start_metadata_log(
     settings: ProcessSettings,
     owner: SqliteMetastore,
-    node: Node,
+    node: ManagedNode,
     cluster_map: ClusterMap,
     place: TermId,
     run: bytes,
@@ -264,14 +282,12 @@ def _metadata_stats(owner: SqliteMetastore) -> MetadataStats | None:
         return None
 
 
-async def _open_node(
+def _node_config(
     settings: ProcessSettings,
     incarnation: int,
     cluster_map: ClusterMap | None,
-    maps: ServeMapStore,
-    files: OsFileLayer,
     admission: DriveAdmission,
-) -> Node:
+) -> NodeConfig:
     expected = {drive.slot: drive.drive_id for drive in cluster_map.drives} if cluster_map else {}
     config = NodeConfig(
         cluster_id=settings.cluster_id,
@@ -292,15 +308,7 @@ async def _open_node(
     )
     if settings.is_sandbox:  # a container's /tmp may be smaller than the usual reserve
         config = replace(config, reserve_bytes=4 << 20, reserve_file_size_bytes=256 << 10)
-    with convert_errors(DriveRejected, to=OperationFailed):
-        return await Node.open(
-            config,
-            files,
-            SystemClock(),
-            SystemRandomness(),
-            on_adopted=maps.record_replacement,
-            keeps_log=True,
-        )
+    return config
 
 
 def _require_all_drives_listed(

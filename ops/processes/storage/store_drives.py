@@ -29,8 +29,8 @@ from placement.runtime.attempts import ATTEMPTS_MAX
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 from storage_node.drive.supervisor import DriveConfig
+from storage_node.managed_node import ManagedNode
 from storage_node.metadata_log.log import MetadataLog
-from storage_node.node import Node
 
 log = logging.getLogger("ostraka.storage")
 
@@ -82,7 +82,7 @@ def exclude_removed_drives(
     return remaining
 
 
-def drive_sizes(node: Node) -> dict[DriveId, DriveSize]:
+def drive_sizes(node: ManagedNode) -> dict[DriveId, DriveSize]:
     return {
         r.drive: DriveSize(r.capacity_bytes, r.device, detect_drive_class(r.path, r.device))
         for r in node.reports()
@@ -98,7 +98,7 @@ class StoreDrives:
     """Applies changes of the drive list and of the cluster map to the running storage process."""
 
     def __init__(
-        self, settings: ProcessSettings, metastore: Metastore, node: Node, clock: Clock
+        self, settings: ProcessSettings, metastore: Metastore, node: ManagedNode, clock: Clock
     ) -> None:
         self._settings = settings
         self._metastore = metastore

@@ -40,6 +40,7 @@ from storage_node.formats.metadata_mark import (
 )
 from storage_node.interface import NodeInterface
 from storage_node.io.files import OsFileLayer
+from storage_node.managed_node import ManagedNode
 from storage_node.metadata_log.log import derive_log_secret
 from storage_node.metadata_log.recovery import LogTail, read_log, read_log_incarnation
 from storage_node.node import Node
@@ -213,7 +214,7 @@ class MetadataRevisionRecorder:
     """Records the metadata's revision on the drives every second, and checks for damage."""
 
     def __init__(
-        self, cluster_id: bytes, incarnation: int, owner: SqliteMetastore, node: Node
+        self, cluster_id: bytes, incarnation: int, owner: SqliteMetastore, node: ManagedNode
     ) -> None:
         self._cluster_id = cluster_id
         self._incarnation = incarnation
@@ -250,9 +251,8 @@ class MetadataRevisionRecorder:
             if state is not None:
                 self._owner.keep_history_after(state.logged)
             if state is not None and state.is_restorable:
-                floor = self._node.snapshot_covered_revision
-                floor.covered = max(floor.covered or 0, state.told)
-                await self._owner.trim_backlog(floor.covered)
+                self._node.allow_log_truncation(state.told)
+                await self._owner.trim_backlog(state.told)
             self._floor_revision = revision
 
     def _metadata_position(self) -> MetadataMark:

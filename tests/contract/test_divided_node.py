@@ -1,0 +1,245 @@
+"""A node with drive processes answers like a node without. Here they share the test's event loop."""
+
+import asyncio
+import shutil
+import socket
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from ops.config.environment import NODE_PROCESSES
+from ops.errors import OperationFailed
+from ops.processes.drives import group_sender
+from ops.processes.drives.count import choose_process_count, default_process_count
+from ops.processes.drives.drive_process import DriveProcess, PortSecurity
+from ops.processes.drives.opening import open_node
+from ops.processes.drives.pool import DriveProcessPool
+from placement.key_chain import KeyChain, encode_keys
+from placement.rpc.client import ChildAddress, RpcClient
+from placement.rpc.handshake import ClusterKey, TcpEndpoint
+from placement.runtime.supervised_tasks import cancel_and_wait
+from storage_node.drive.appends import describe_puts
+from storage_node.drive.lock import PrelockedFiles
+from storage_node.interface import (
+    BLOB_IDS_END,
+    CommitShardRequest,
+    GetShardRequest,
+    PutShardRequest,
+    ShardId,
+    ShardOutcome,
+    ShardSearch,
+    Superseded,
+)
+from storage_node.rpc.client import RemoteNodeClient
+from tests.support.storage.nodes import body_of, copies, envelope_of, node_config
+from tests.support.waiting import eventually_async
+
+KEY, NEW_KEY = b"k" * 32, b"n" * 32
+SMALL, OTHER, LARGE, UNKNOWN = (bytes([number]) * 16 for number in range(1, 5))
+DRIVES = 5
+
+
+class PoolWithoutForks(DriveProcessPool):
+    def end_node(self, number, reason):
+        raise AssertionError(reason)
+
+
+@asynccontextmanager
+async def serve(config, processes):
+    """Yield the node, its server and its key chain, with a function that connects a client."""
+    async with AsyncExitStack() as stack:
+        pool, keys = PoolWithoutForks(), KeyChain(KEY)
+        for _ in range(processes):
+            pair = socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+            own, other = map(stack.enter_context, pair)
+            pool.channels.append(own)
+            running = DriveProcess("drives", other, PortSecurity()).run(asyncio.Event(), list)
+            stack.push_async_callback(cancel_and_wait, asyncio.create_task(running))
+            stack.callback(asyncio.get_running_loop().remove_reader, other)
+        opened = await open_node(pool, config, PrelockedFiles(()), None, keys=keys)
+        stack.push_async_callback(opened.node.close)
+        server = opened.build_server({}, "node")
+        stack.push_async_callback(server.close)
+        port = await server.listen_tcp("127.0.0.1", 0, ClusterKey(keys))
+
+        def dial(key=KEY, child=None):
+            endpoint = TcpEndpoint("127.0.0.1", port, ClusterKey(key))
+            rpc = RpcClient.dial(endpoint, name="test", child=child)
+            stack.push_async_callback(rpc.close)
+            return rpc
+
+        rpc = dial()
+        await eventually_async(lambda: rpc.connected, 30)
+        client = RemoteNodeClient(rpc)
+        stack.push_async_callback(client.close)
+        drives = [report.drive for report in opened.node.reports()]
+        yield SimpleNamespace(
+            node=opened.node, server=server, keys=keys, dial=dial, client=client, drives=drives
+        )
+
+
+def without_age(infos):
+    return [
+        one if isinstance(one, ShardOutcome) else msgspec.structs.astuple(one)[:-1] for one in infos
+    ]
+
+
+async def send_every_request(client, drives):
+    """Return the answers, without what differs between runs."""
+    marks = {one.drive: one.mark for one in await client.arrivals(dict.fromkeys(drives, b""), 9)}
+    bodies = [body_of(bytes([n]) * 10) for n in range(DRIVES)]
+    small, other, large = (
+        [(drive, ShardId(blob, n)) for n, drive in enumerate(drives)]
+        for blob in (SMALL, OTHER, LARGE)
+    )
+    absent = [(drives[1], ShardId(UNKNOWN, 0))]
+    puts = [
+        PutShardRequest(drive, SMALL, n, envelope_of(SMALL, n, 10), 18 * n, 18)
+        for n, drive in enumerate(drives)
+    ]
+    answers = [await client.put(puts, bodies)]
+    answers.append(await client.put(copies(drives, OTHER, bodies[0], 10), bodies[:1]))
+    staged = await client.open(large)
+    answers += [await client.append(one, [bodies[n]]) for n, one in enumerate(staged)]
+    await client.abort([(one.drive, one.token) for one in staged[1:3]])
+    commits = [
+        CommitShardRequest(one.drive, one.token, envelope_of(LARGE, n, 10), 18)
+        for n, one in enumerate(staged)
+    ]
+    answers.append(await client.commit(commits))
+    shards = small + absent + large
+    answers.append(await client.get([GetShardRequest(*one, 8, n) for n, one in enumerate(shards)]))
+    answers.append(without_age(await client.stat(shards, verify=True)))
+    blobs = [LARGE, UNKNOWN, SMALL]
+    answers += [sorted(without_age(infos)) for infos in await client.locate(blobs)]
+    answers += map(sorted, await client.holders(blobs))
+    answers += map(sorted, (await client.holders_on(dict.fromkeys(drives[1:], blobs))).values())
+    answers.append({one.drive: one.keys for one in await client.arrivals(marks, 9)})
+    answers.append(set(await client.shard_keys(b"", BLOB_IDS_END, 9)))
+    answers.append(without_age(await client.list(drives[4], None, 9)))
+    answers.append(without_age((await client.search(ShardSearch(drives[4]))).shards))
+    answers.append(await client.time_flush(drives[2]) > 0)
+    for drive in drives:
+        await client.report_damage(drive, ShardId(UNKNOWN, 1))
+    answers += [set(await client.damaged(9)), len(await client.damaged(3))]
+    await client.begin_term(2)
+    for shard in other:
+        with pytest.raises(Superseded):
+            await client.delete_surplus(1, [shard])
+    answers += [await client.delete_surplus(2, absent + other), await client.delete(shards)]
+    answers.append(await client.get([]))
+    return answers
+
+
+@pytest.mark.parametrize("is_direct", [False, True])
+async def test_answers_are_those_of_a_single_process(tmp_path, is_direct):
+    (tmp_path / "one").mkdir()
+    async with serve(node_config(tmp_path / "one", DRIVES), 0) as single:
+        drives = single.drives
+    shutil.copytree(tmp_path / "one", tmp_path / "three")
+    answers = []
+    for name, processes in (("one", 0), ("three", 3)):
+        async with serve(node_config(tmp_path / name, DRIVES, drives), processes) as served:
+            await eventually_async(lambda: served.node.trouble.is_healthy(), 30)
+            assert served.drives == drives
+            if processes and is_direct:
+                await served.client.reports()
+                served.server._handlers.clear()
+            answers.append(await send_every_request(served.client, drives))
+    assert answers[0] == answers[1]
+
+
+async def test_every_request_is_served(tmp_path):
+    async with serve(node_config(tmp_path), 0) as single:
+        verbs = single.server._handlers.keys()
+    async with serve(node_config(tmp_path), 2) as divided:
+        assert divided.server._handlers.keys() == verbs
+
+
+async def test_an_unknown_drive_fails_only_its_own_shard(tmp_path):
+    async with serve(node_config(tmp_path), 3) as served:
+        await served.client.reports()
+        body = body_of(b"x")
+        outcomes = await served.client.put(
+            copies([UNKNOWN, served.drives[2]], SMALL, body, 1), [body]
+        )
+        assert outcomes == (ShardOutcome.DRIVE_FAILED, ShardOutcome.STORED)
+
+
+@pytest.mark.parametrize("is_direct", [False, True])
+async def test_staged_shards_end_with_their_connection(tmp_path, is_direct):
+    async with serve(node_config(tmp_path), 2) as served:
+        if is_direct:
+            await served.client.reports()
+        await served.client.open([(drive, ShardId(LARGE, 0)) for drive in served.drives])
+        assert (await served.client.stats())["staged"] == 3
+        served.server.connections[0].protocol.abort()
+        await eventually_async(lambda: not served.node.stats()["staged"], 30)
+
+
+async def test_a_drive_process_requires_a_current_key_and_proves_its_name(tmp_path):
+    async with serve(node_config(tmp_path), 2) as served:
+        await served.client.reports()
+        child = ChildAddress(1, served.client._direct.layout.names[1])
+        rotated = encode_keys([KEY, NEW_KEY])
+        old, new = served.dial(KEY, child), served.dial(rotated, child)
+        misled = served.dial(KEY, child._replace(number=0))
+        await eventually_async(lambda: "instead of" in misled._last_failure, 30)
+        await eventually_async(lambda: old.connected and bool(new._last_failure), 30)
+        assert not new.connected
+        served.keys.update(rotated, None)
+        await eventually_async(lambda: new.connected and not old.connected, 30)
+
+
+async def test_a_problem_in_any_process_ends_the_health_watch(tmp_path):
+    async with serve(node_config(tmp_path), 3) as served:
+        assert served.node.trouble.is_healthy()
+        await served.client.report_damage(served.drives[2], ShardId(UNKNOWN, 0))
+        async with asyncio.timeout(30):
+            assert [beat async for beat in served.client.watch_health()] == []
+
+
+async def test_the_start_fails_only_if_the_drives_of_all_processes_are_foreign(tmp_path):
+    def expecting(*ids):
+        config = node_config(tmp_path, 2, ids)
+        return replace(config, drives=[replace(one, may_adopt=False) for one in config.drives])
+
+    async with serve(node_config(tmp_path, 2), 2) as served:
+        first = served.drives[0]
+    async with serve(expecting(first, UNKNOWN), 2) as served:
+        assert [report.condition.value for report in served.node.reports()] == ["up", "failed"]
+    with pytest.raises(OperationFailed):
+        async with serve(expecting(OTHER, UNKNOWN), 2):
+            pass
+
+
+async def test_a_group_that_needs_many_messages_keeps_its_order(tmp_path, monkeypatch):
+    monkeypatch.setattr(group_sender, "MESSAGE_SIZE_BYTES", 200)
+    monkeypatch.setattr(group_sender, "UNANSWERED_SIZE_BYTES_MAX", 500)
+    async with serve(node_config(tmp_path), 2) as served:
+        drives, body = [*served.drives, UNKNOWN] * 5, body_of(b"x")
+        done = asyncio.get_running_loop().create_future()
+        appends = describe_puts(copies(drives, SMALL, body, 1), memoryview(body))
+        served.node.append_group(appends, done.set_result)
+        assert [one is ShardOutcome.STORED for one in await done] == [
+            one != UNKNOWN for one in drives
+        ]
+        assert len((await served.client.holders([SMALL]))[0]) == 15
+
+
+@pytest.mark.parametrize(
+    ("cpus", "drives", "count"),
+    [(2, 12, 1), (7, 12, 1), (8, 12, 4), (16, 12, 6), (32, 12, 12), (32, 1, 1), (128, 60, 12)],
+)
+def test_default_number_of_processes(cpus, drives, count):
+    assert default_process_count(cpus, drives) == count
+
+
+@pytest.mark.parametrize(("text", "count"), [("3", 3), ("9", 4), ("0", 1), ("²", 1), ("", 1)])
+def test_chosen_number_of_processes(monkeypatch, text, count):
+    monkeypatch.setattr("ops.processes.drives.count.usable_cpus", lambda: 2)
+    monkeypatch.setenv(NODE_PROCESSES, text)
+    assert choose_process_count(4) == count
