@@ -38,6 +38,9 @@ LOW_SPACE_DEAD_FRACTION = 0.25
 bytes to free one.
 """
 _CHUNK_SIZE_BYTES = 2 << 20
+_CHUNK_RECORDS_MAX = 512
+"""A small record takes several times its size in memory, and all drives may compact at once."""
+_READ_SIZE_BYTES = 1 << 20
 _MISSING = ShardOutcome.MISSING
 _COMPLETED_OUTCOMES = (ShardOutcome.STORED, ShardOutcome.DONE, _MISSING)
 
@@ -114,7 +117,7 @@ async def _compact_segment(
         "opening a segment", lambda: files.open(path, os.O_RDONLY), drive.close_fd_in_thread
     )
     try:
-        scan = scan_segment(files, fd, segment, SEGMENT_HEADER_SIZE_BYTES, end)
+        scan = scan_segment(files, fd, segment, SEGMENT_HEADER_SIZE_BYTES, end, _READ_SIZE_BYTES)
         oldest = min(drive.usage.stats)
         live_records: list[tuple[ScannedRecord, bytes | None]] = []
         size = 0
@@ -137,7 +140,7 @@ async def _compact_segment(
                     drive.suspects.append(record.key)
                 live_records.append((record, expected))
                 size += record.size_bytes
-                if size >= _CHUNK_SIZE_BYTES:
+                if size >= _CHUNK_SIZE_BYTES or len(live_records) >= _CHUNK_RECORDS_MAX:
                     if not await _copy_live_records(drive, committer, offload, fd, live_records):
                         return False
                     live_records, size = [], 0

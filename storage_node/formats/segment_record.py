@@ -227,7 +227,12 @@ def parse_record(view: Buffer, at: int, segment: int, offset: int) -> ScannedRec
 
 
 def scan_segment(
-    files: FileLayer, fd: int, segment: int, start: int, end: int
+    files: FileLayer,
+    fd: int,
+    segment: int,
+    start: int,
+    end: int,
+    window_size_bytes: int = _WINDOW_SIZE_BYTES,
 ) -> Iterator[ScannedRecord]:
     """Yield the records between two offsets in order, skipping damaged and unreadable ones."""
     position = start + -start % ALIGNMENT
@@ -238,7 +243,7 @@ def scan_segment(
         at = position - base
         # The window must be able to hold the largest record, or reach the end of the segment.
         if at + RECORD_SIZE_BYTES_MAX > len(window) and base + len(window) < end:
-            window_size = min(_WINDOW_SIZE_BYTES, end - position)
+            window_size = min(window_size_bytes, end - position)
             raw = pread_skipping_bad_blocks(files, fd, window_size, position)
             if len(raw) < window_size:
                 end = position + len(raw)
