@@ -30,6 +30,8 @@ _OWN_BUFFER_SIZE_BYTES_MIN = 16 << 10
 _JOIN_SIZE_BYTES_MAX = 256 << 10
 _OUTGOING_SIZE_BYTES_MAX = 64 << 20
 """Maximum number of bytes queued for a peer that is not reading."""
+_UNFLUSHED_SIZE_BYTES_MAX = 16 << 20
+"""A larger queue is written at once, so that flow control begins before the queue overflows."""
 _TRANSPORT_HIGH_WATER_BYTES = 1 << 20
 _CONTROL_FRAMES = frozenset(map(int, (FrameKind.PING, FrameKind.PONG, FrameKind.PROOF)))
 _PROOF_RETRY_SECONDS = 1.0
@@ -194,6 +196,8 @@ class FramedProtocol(asyncio.BufferedProtocol):
         self._outgoing_size_bytes += FRAME_HEADER_SIZE_BYTES + size
         if size > _JOIN_SIZE_BYTES_MAX and not flags & BACKGROUND_FLAG:
             self.flush()  # while the payload is still in the CPU cache
+        elif self._outgoing_size_bytes > _UNFLUSHED_SIZE_BYTES_MAX:
+            self.flush()
         elif not self._flush_scheduled:
             self._flush_scheduled = True
             self._loop.call_soon(self._scheduled_flush)

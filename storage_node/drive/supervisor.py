@@ -18,6 +18,7 @@ from placement.runtime.clock import Clock, Randomness, pause_until_tick
 from storage_node import interface
 from storage_node.drive.committer import Committer
 from storage_node.drive.compaction import LOW_SPACE_DEAD_FRACTION, compact_one_segment
+from storage_node.drive.compaction_turn import CompactionTurn
 from storage_node.drive.disk_reserve import (
     RESERVE_SIZE_BYTES,
     can_write_test_file,
@@ -146,6 +147,8 @@ class NodeConfig:
     optional_drives: int = 0
     """The number of drives that the node may start without, for example because they hang."""
     admission: DriveAdmission | None = None
+    compaction_pipe: tuple[int, int] | None = None
+    """The result of `open_turn_pipe`, if other processes hold some of the machine's drives."""
 
 
 class DriveSupervisor:
@@ -188,7 +191,7 @@ class DriveSupervisor:
         self._survey = DriveStatusReader(offload)
         self._task: asyncio.Task[None] | None = None
         self._stopping = False
-        self._compacting_for_space: Drive | None = None
+        self._compaction_turn = CompactionTurn(config.compaction_pipe)
         self._write_backs: set[asyncio.Task[bool]] = set()
 
     def _new_slot(self, config: DriveConfig) -> DriveSlot:
@@ -391,21 +394,16 @@ class DriveSupervisor:
         room_bytes = max(0, slot.free_bytes - 2 * self._config.reserve_file_size_bytes)
         if drive.health.is_full and self._space.has_enough_space(slot):
             room_bytes = 0  # a quota is exhausted, which free space does not show
-        is_others_turn = (
-            self._compacting_for_space is not None
-            and not self._compacting_for_space.health.has_failed
-        )
-        if slot.free_bytes >= LOW_FREE_SPACE_FRACTION * slot.capacity_bytes or is_others_turn:
+        has_space = slot.free_bytes >= LOW_FREE_SPACE_FRACTION * slot.capacity_bytes
+        if has_space or not self._compaction_turn.try_take(drive):
             await compact_one_segment(drive, self._committer, self._offload, room_bytes)
             return
-        self._compacting_for_space = drive
         try:
             await compact_one_segment(
                 drive, self._committer, self._offload, room_bytes, LOW_SPACE_DEAD_FRACTION
             )
         finally:
-            if self._compacting_for_space is drive:
-                self._compacting_for_space = None
+            self._compaction_turn.release(drive)
 
     async def _check_identity_files(self, slot: DriveSlot, drive: Drive) -> None:
         now = self._clock.monotonic()
@@ -652,6 +650,7 @@ class DriveSupervisor:
     def _on_drive_failed(self, drive: Drive) -> None:
         if self.drives.get(drive.id) is drive:  # else it was already closed and reopened
             del self.drives[drive.id]
+        self._compaction_turn.release(drive)  # its compaction may never finish
         self._on_dropped(drive)
         self.trouble.update()
 

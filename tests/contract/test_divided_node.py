@@ -1,26 +1,32 @@
 """A node with drive processes answers like a node without. Here they share the test's event loop."""
 
 import asyncio
+import errno
 import shutil
 import socket
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
 from ops.config.environment import NODE_PROCESSES
 from ops.errors import OperationFailed
+from ops.monitoring import node_health
 from ops.processes.drives import group_sender
 from ops.processes.drives.count import choose_process_count, default_process_count
 from ops.processes.drives.drive_process import DriveProcess, PortSecurity
 from ops.processes.drives.opening import open_node
-from ops.processes.drives.pool import DriveProcessPool
+from ops.processes.drives.pool import DriveProcessPool, fork_drive_processes
+from ops.runtime.process_metrics import ProcessMonitor
+from placement.errors import PeerUnavailable
 from placement.key_chain import KeyChain, encode_keys
 from placement.rpc.client import ChildAddress, RpcClient
 from placement.rpc.handshake import ClusterKey, TcpEndpoint
 from placement.runtime.supervised_tasks import cancel_and_wait
+from storage_node.drive import supervisor
 from storage_node.drive.appends import describe_puts
 from storage_node.drive.lock import PrelockedFiles
 from storage_node.interface import (
@@ -33,6 +39,7 @@ from storage_node.interface import (
     ShardSearch,
     Superseded,
 )
+from storage_node.node import Node
 from storage_node.rpc.client import RemoteNodeClient
 from tests.support.storage.nodes import body_of, copies, envelope_of, node_config
 from tests.support.waiting import eventually_async
@@ -228,6 +235,108 @@ async def test_a_group_that_needs_many_messages_keeps_its_order(tmp_path, monkey
             one != UNKNOWN for one in drives
         ]
         assert len((await served.client.holders([SMALL]))[0]) == 15
+
+
+async def test_a_client_that_leaves_during_a_forwarded_open_leaves_no_shard(tmp_path, monkeypatch):
+    open_shards = Node.open_shards
+
+    async def open_and_disconnect(node, shards):
+        staged = await open_shards(node, shards)
+        served.server.connections[0].protocol.abort()
+        return staged
+
+    monkeypatch.setattr(Node, "open_shards", open_and_disconnect)
+    async with serve(node_config(tmp_path), 2) as served:
+        with pytest.raises(PeerUnavailable):
+            await served.client.open([(served.drives[1], ShardId(LARGE, 0))])
+        await served.node.refresh()
+        await eventually_async(lambda: not served.node.stats()["staged"], 10)
+
+
+async def test_a_burst_of_forwarded_reads_does_not_end_the_node(tmp_path):
+    async with serve(node_config(tmp_path), 2) as served:
+        drive, body = served.drives[0], body_of(bytes(200_000))
+        (staged,) = await served.client.open([(drive, ShardId(LARGE, 0))])
+        await served.client.append(staged, [body])
+        envelope = envelope_of(LARGE, 0, 200_000)
+        await served.client.commit([CommitShardRequest(drive, staged.token, envelope, len(body))])
+
+        async def read():
+            request = GetShardRequest(drive, staged.shard, 0, len(body))
+            assert bytes((await served.client.get([request]))[0]) == body
+
+        await read()
+        await asyncio.gather(*[read() for _ in range(400)])
+
+
+async def test_forwarded_writes_to_a_stuck_drive_delay_no_other_drive(tmp_path, monkeypatch):
+    resumed = asyncio.Event()
+
+    async def append(node, token, payload):
+        if token == stuck.token:
+            await resumed.wait()
+        return ShardOutcome.DONE
+
+    monkeypatch.setattr(Node, "append", append)
+    async with serve(node_config(tmp_path), 2) as served:
+        shards = [(drive, ShardId(LARGE, 0)) for drive in served.drives]
+        stuck, _, neighbor = await served.client.open(shards)
+        connections, piece = [served.dial() for _ in range(2)], [bytes(1 << 20)]
+        await eventually_async(lambda: all(rpc.connected for rpc in connections), 30)
+        clients = [RemoteNodeClient(rpc) for rpc in connections]
+        writes = asyncio.gather(*[client.append(stuck, piece) for client in clients * 40])
+        await eventually_async(
+            lambda: sum(one.pending_request_count for one in served.server.connections) == 80, 30
+        )
+        try:
+            await asyncio.wait_for(served.client.append(neighbor, piece), 10)
+        finally:
+            resumed.set()
+            assert set(await writes) == {ShardOutcome.DONE}
+
+
+async def test_one_drive_of_all_processes_compacts_for_space_at_a_time(tmp_path, monkeypatch):
+    seen, copying, finished = set(), set(), asyncio.Event()
+
+    async def compact(drive, committer, offload, room_bytes, dead_share=None):
+        seen.add(drive)
+        if dead_share is not None:
+            copying.add(drive)
+            await finished.wait()
+
+    monkeypatch.setattr(supervisor, "compact_one_segment", compact)
+    monkeypatch.setattr(supervisor, "LOW_FREE_SPACE_FRACTION", 2)
+    async with serve(node_config(tmp_path), 3):
+        await eventually_async(lambda: len(seen) == 3, 30)
+        finished.set()
+        assert len(copying) == 1
+        await eventually_async(lambda: len(copying) == 3, 30)
+
+
+async def test_a_node_is_not_ready_while_a_drive_process_hangs(tmp_path, monkeypatch):
+    async def read_state(process):
+        await asyncio.Event().wait()
+
+    async with serve(node_config(tmp_path), 2) as served:
+        health = node_health.NodeHealth(ProcessMonitor("node"))
+        health.node, health.settling = served.node, Mock()
+        health.name = "node"
+        assert not await health.why_unready()
+        assert bytes(tmp_path) in await health.metrics()
+        monkeypatch.setattr(node_health, "REFRESH_TIMEOUT_SECONDS", 0.01)
+        monkeypatch.setattr(DriveProcess, "read_state", read_state)
+        assert "does not respond" in await health.why_unready()
+        assert bytes(tmp_path) not in await health.metrics()
+
+
+def test_a_node_that_cannot_fork_holds_its_drives_itself(monkeypatch):
+    first = Mock()
+    fork = Mock(side_effect=[first, OSError(errno.EAGAIN, "too many processes")])
+    monkeypatch.setattr("ops.processes.drives.pool.fork", fork)
+    monkeypatch.setenv(NODE_PROCESSES, "3")
+    with fork_drive_processes(3) as pool:
+        assert not pool.channels
+        first.send_signal.assert_called_once()
 
 
 @pytest.mark.parametrize(

@@ -18,6 +18,7 @@ from ops.processes.drives.drive_process import DriveProcess, PortSecurity
 from ops.processes.forks import ForkedProcess, fork
 from ops.processes.output import set_log_role
 from ops.processes.startup import run_process
+from storage_node.drive.compaction_turn import open_turn_pipe
 
 EXIT_WAIT_SECONDS = 5.0
 _NO_TLS = PortSecurity()
@@ -30,6 +31,8 @@ class DriveProcessPool:
 
     def __init__(self) -> None:
         self.channels: list[socket.socket] = []
+        self.compaction_pipe = open_turn_pipe()
+        """The processes inherit these descriptors, under the same numbers."""
         self._processes: list[ForkedProcess] = []
 
     def add(self, security: PortSecurity, closing: Sequence[int]) -> None:
@@ -73,6 +76,12 @@ def fork_drive_processes(
     try:
         for _ in range(count if count > 1 else 0):
             pool.add(security, closing)
+    except OSError as error:
+        log.warning("cannot start the drive processes, so one process holds all drives: %s", error)
+        pool.kill()
+        while pool.channels:
+            pool.channels.pop().close()
+    try:
         yield pool
     finally:
         pool.kill()
