@@ -7,7 +7,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from typing import NoReturn
 
@@ -50,6 +50,15 @@ class ForkedProcess:
         """Send a signal, unless the child has exited: its process ID may have been reused."""
         if self.poll() is None:
             os.kill(self.pid, number)
+
+
+def reap_orphans(own_pids: Collection[int]) -> None:
+    """Collect the exited orphans that a container's first process inherits."""
+    with contextlib.suppress(ChildProcessError):  # there is no child at all
+        while exited := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+            if exited.si_pid in own_pids:
+                return  # the others become visible once `poll` has collected this one
+            os.waitpid(exited.si_pid, 0)
 
 
 def fork(program: Callable[[], int], name: str, closing: Iterable[int]) -> ForkedProcess:

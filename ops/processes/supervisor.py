@@ -23,7 +23,7 @@ from ops.build import pin_source
 from ops.config.environment import HUNG_SECONDS
 from ops.config.intervals import seconds_from_environment
 from ops.config.process_settings import STARTUP_PROGRESS_PREFIX
-from ops.processes.forks import STOP, ForkedProcess, fork
+from ops.processes.forks import STOP, ForkedProcess, fork, reap_orphans
 from ops.processes.heartbeats import Heartbeat
 from ops.processes.output import set_log_role
 from ops.text.language import read_language_files
@@ -216,6 +216,9 @@ class Supervisor:
         self._dying = [process for process in self._dying if process.poll() is None]
         for state in self._states.values():
             self._check_child(state, now)
+        if os.getpid() == 1:
+            running = [state.process for state in self._states.values() if state.process]
+            reap_orphans({process.pid for process in running + self._dying})
 
     def _check_child(self, state: _ChildState, now: float) -> None:
         self._kill_if_hung(state, now)
