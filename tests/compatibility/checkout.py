@@ -11,6 +11,7 @@ from pathlib import Path
 
 from tests.compatibility.comparison import Interface
 from tests.support.compiled_sources import PACKAGES
+from tests.support.local_cluster import accepted_variables
 from tests.support.releases import ROOT, extract_release
 from tests.support.store_process import CLEAN_ENVIRONMENT
 
@@ -45,7 +46,7 @@ class Checkout:
     def start(self, program: str) -> subprocess.Popen[str]:
         return subprocess.Popen(
             [sys.executable, "-P", "-m", f"tests.compatibility.{program}", self.root],
-            env=CLEAN_ENVIRONMENT | self.variables,
+            env=accepted_variables(CLEAN_ENVIRONMENT | self.variables),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,

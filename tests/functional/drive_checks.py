@@ -1,7 +1,6 @@
 """Writes objects to a store, and checks the state of its drives and of the objects' shards."""
 
 import contextlib
-import os
 import random
 import signal
 from collections.abc import Iterator
@@ -10,7 +9,8 @@ from typing import Any
 
 from tests.support.bucket_contents import contents
 from tests.support.health_oracle import check_health
-from tests.support.signals import suspend
+from tests.support.local_cluster import descendants
+from tests.support.signals import signal_all, suspend
 from tests.support.store_process import StoreProcess, processes_of
 from tests.support.waiting import eventually
 
@@ -22,13 +22,14 @@ FAST_REOPEN = {"storage_node.drive.supervisor.REOPEN_SECONDS_MAX": 1.0}
 
 @contextlib.contextmanager
 def paused(store: StoreProcess, role: str) -> Iterator[None]:
-    """Stop the store's process with this role for the duration of the block."""
+    """Stop the store's process with this role, and its children, for the duration of the block."""
     (pid,) = processes_of(store, role)
-    suspend(pid)
+    pids = [pid, *descendants(pid)]
+    suspend(*pids)
     try:
         yield
     finally:
-        os.kill(pid, signal.SIGCONT)
+        signal_all(pids, signal.SIGCONT)
 
 
 def put_objects(store: StoreProcess, prefix: str) -> dict[str, bytes]:

@@ -9,7 +9,14 @@ from typing import Any
 
 from tests.support import hard_disk
 from tests.support.hard_disk import DiskStateFile, DiskUsage
-from tests.support.local_cluster import OSTRAKA, ClusterFailed, LocalCluster, Member, free_ports
+from tests.support.local_cluster import (
+    OSTRAKA,
+    ClusterFailed,
+    LocalCluster,
+    Member,
+    accepted_variables,
+    free_ports,
+)
 from tests.support.store_process import PROGRAM
 
 
@@ -51,7 +58,7 @@ class HardDiskCluster(LocalCluster):
             return super().admin(*arguments, with_json=with_json)
         done = subprocess.run(
             [self._python, "-P", "-c", PROGRAM, "admin", *arguments, *["--json"] * with_json],
-            env=self._environment_of("admin") | self._root(),
+            env=accepted_variables(self._environment_of("admin") | self._root()),
             capture_output=True,
             text=True,
             timeout=120,

@@ -179,6 +179,12 @@ def runs_another_checkout(environment: Mapping[str, str]) -> bool:
     return environment.get("PYTHONPATH") not in (None, os.environ.get("PYTHONPATH"))
 
 
+def accepted_variables(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the environment, without what an earlier release rejects if it runs one."""
+    rejected = NODE_PROCESSES if runs_another_checkout(environment) else None
+    return {name: value for name, value in environment.items() if name != rejected}
+
+
 @dataclass
 class Member:
     """One process of the cluster."""
@@ -212,7 +218,7 @@ class Member:
                 self.command,
                 stdout=log,
                 stderr=log,
-                env=self.environment,
+                env=accepted_variables(self.environment),
                 # A separate session lets a gateway be killed together with its workers.
                 start_new_session=True,
             )

@@ -19,6 +19,7 @@ from placement.metastore.etcd.versions import worst_known_bug
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
 from tests.support.local_cluster import (
+    accepted_variables,
     assert_shards_cross_the_network,
     awaiting_descendants,
     etcd_binary,
@@ -88,7 +89,7 @@ class Machine:
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,
-                    env=environment,
+                    env=accepted_variables(environment),
                     start_new_session=True,
                 )
             else:

@@ -23,7 +23,7 @@ from ops.cli.admin.main import admin
 from ops.config.environment import NODE_PROCESSES
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
-from tests.support.local_cluster import kill_group
+from tests.support.local_cluster import accepted_variables, kill_group
 from tests.support.warm_start import WarmProcess
 
 # Else each command that a test runs in this process builds the parsers of all of them first.
@@ -69,6 +69,8 @@ class StoreProcess:
             "serve", str(self.directory), "--port", port, "--admin-port", admin, *self.options
         ]  # fmt: skip
         environment = {**CLEAN_ENVIRONMENT, **self.environment}
+        if self.program:  # it may be an earlier release
+            environment.pop(NODE_PROCESSES, None)
         self._stdout, output = os.pipe()
         try:
             if self.launcher or self.started_in or self.descriptors or self.program:
@@ -77,7 +79,7 @@ class StoreProcess:
                     [*self.launcher, *program, *words],
                     stdout=output,
                     stderr=output,
-                    env=environment,
+                    env=accepted_variables(environment),
                     cwd=self.started_in,
                     start_new_session=True,
                     pass_fds=self.descriptors,

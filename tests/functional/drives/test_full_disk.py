@@ -3,16 +3,16 @@
 import itertools
 import os
 import shutil
-import signal
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from botocore.exceptions import ClientError
 
+from tests.functional.drive_checks import paused
 from tests.support.health_oracle import check_health, check_recovery
 from tests.support.small_disks import DISK_SIZE_BYTES, fill, run
-from tests.support.store_process import StoreProcess, processes_of, served
+from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -115,12 +115,8 @@ def test_the_delete_that_first_finds_the_disk_full_succeeds(disk: Path) -> None:
         s3.create_bucket(Bucket=BUCKET)
         uploads = [s3.create_multipart_upload(**target)["UploadId"] for _ in range(20)]
         # A background write could release the reserve early, and `fill` would take that space too.
-        (storage,) = processes_of(store, "storage")
-        os.kill(storage, signal.SIGSTOP)
-        try:
+        with paused(store, "storage"):
             fill(disk)
-        finally:
-            os.kill(storage, signal.SIGCONT)
         for upload in uploads:
             s3.abort_multipart_upload(**target, UploadId=upload)
         assert "Uploads" not in s3.list_multipart_uploads(Bucket=BUCKET)

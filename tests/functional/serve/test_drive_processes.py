@@ -4,18 +4,22 @@ import contextlib
 import os
 import shutil
 import signal
+import subprocess
 from pathlib import Path
 
 import pytest
 from botocore.exceptions import ClientError
 
 from ops.config.environment import NODE_PROCESSES
+from tests.functional.process_faults import start_again
+from tests.functional.store_states import paused
 from tests.support.cluster_clients import BUCKET, Clients, check_all, client_of, put_all_sizes
+from tests.support.doubles.certificates import certificate_for_loopback
 from tests.support.health_oracle import HealthOracle, check_recovery
 from tests.support.local_cluster import descendants
 from tests.support.machines import killed_at_the_end, new_machines
 from tests.support.small_cluster import small_cluster
-from tests.support.store_process import processes_of, served
+from tests.support.store_process import StoreProcess, processes_of, served
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(300)]
@@ -75,6 +79,75 @@ def test_large_bodies_bypass_the_process_that_commits_metadata(directory):
         for size in [400_000] * 20 + [8 << 20]:
             s3.put_object(Bucket=BUCKET, Key="large", Body=bytes(size))
         assert bytes_read_by(storage) - before < 2 << 20
+
+
+@pytest.mark.parametrize("options", [(), ("--plain-shard-transfers",)], ids=["tls", "plain"])
+def test_shards_bypass_the_main_process_of_a_node_with_tls(tmp_path, options):
+    certificate, key = map(str, certificate_for_loopback(tmp_path))
+    files = {"CA": certificate, "CERT": certificate, "KEY": key}
+    environment = DIVIDED | {f"OSTRAKA_NODE_{name}": path for name, path in files.items()}
+    with small_cluster(
+        tmp_path / "cluster",
+        bucket=BUCKET,
+        nodes=1,
+        drives_per_node=3,
+        scheme="2+1",
+        environment=environment,
+        node_options=options,
+    ) as cluster:
+        s3, node, body = client_of(cluster), cluster.members["node1"], os.urandom(8 << 20)
+
+        def is_bypassed():
+            before = bytes_read_by(node.process.pid)
+            with contextlib.suppress(ClientError):
+                s3.put_object(Bucket=BUCKET, Key="large", Body=body)
+                assert s3.get_object(Bucket=BUCKET, Key="large")["Body"].read() == body
+                return bytes_read_by(node.process.pid) - before < 1 << 20
+            return False
+
+        eventually(is_bypassed, 30)
+        if options:  # the gateway must learn the new processes
+            node.stop()
+            start_again(cluster, node)
+            eventually(is_bypassed, 30)
+
+
+def test_drives_are_replaced_added_and_removed_while_serve_runs(directory, tmp_path):
+    with served(directory, (*OPTIONS, "--drives", "3"), DIVIDED) as store:
+        s3, processes = store.client(), drive_processes(store)
+        s3.create_bucket(Bucket=BUCKET)
+        digests = put_all_sizes(s3, "before")
+        removed, replaced, lost = (drive["path"] for drive in store.admin("drive", "list"))
+        with paused(store):
+            shutil.rmtree(replaced)
+            os.mkdir(replaced)
+        eventually(lambda: any(Path(replaced).glob("files/*/*")), 60)
+        (tmp_path / "added").mkdir()
+        assert store.admin("drive", "add", str(tmp_path / "added"))["done"]
+        eventually(lambda: store.run_admin("drive", "drain", removed).exit_code == 0, 60)
+        eventually(lambda: store.run_admin("drive", "remove", removed).exit_code == 0, 120)
+        digests |= put_all_sizes(s3, "after")
+        check_recovery(store)
+        assert drive_processes(store) == processes
+    for path in (removed, lost):
+        shutil.rmtree(path)
+    with served(directory, OPTIONS, DIVIDED) as store:
+        check_all(store.client(), digests)
+
+
+def test_the_first_process_of_a_container_reaps_orphaned_drive_processes(directory):
+    launcher = ("unshare", "--pid", "--fork", "--mount-proc")
+    if subprocess.run([*launcher, "true"], check=False).returncode:
+        pytest.skip("a PID namespace needs root")
+    store = StoreProcess(directory, OPTIONS, DIVIDED, launcher=launcher)
+    try:
+        before = drive_processes(store.start())
+        storage = Path(f"/proc/{before[0]}/stat").read_text().rpartition(")")[2].split()[1]
+        os.kill(int(storage), signal.SIGKILL)
+        wait_for_replacements(store, before)
+        eventually(lambda: set(before).isdisjoint(descendants(store.process.pid)), 10)
+    finally:
+        store.kill()
 
 
 def test_a_cluster_fails_no_request_when_a_drive_process_dies(tmp_path):

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
+from ops.config.environment import NODE_PROCESSES
 from tests.support.health_oracle import check_health
 from tests.support.mounted_stores import options
 from tests.support.sampling import sample_cases
@@ -90,6 +91,16 @@ def test_acknowledged_objects_survive_kills_of_the_process_group(
     store = StoreProcess(tmp_path / "data")
     try:
         _crash_under_load(store, kills, WRITERS, lambda: None)
+    finally:
+        store.kill()
+
+
+@pytest.mark.timeout(600 + 90 * KILLS)
+@pytest.mark.parametrize("kills", ROUNDS)
+def test_acknowledged_objects_survive_kills_of_a_divided_store(kills: int, tmp_path: Path) -> None:
+    store = StoreProcess(tmp_path / "data", ("--workers", "1"), {NODE_PROCESSES: "3"})
+    try:
+        _crash_under_load(store, kills, 16, lambda: None)
     finally:
         store.kill()
 

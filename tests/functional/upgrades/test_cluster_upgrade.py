@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from ops.config.environment import NODE_PROCESSES
 from ops.health.problems import Code
 from tests.functional.process_faults import start_again
 from tests.support.cluster_clients import (
@@ -24,8 +25,8 @@ from tests.support.cluster_clients import (
     read_cluster_state,
 )
 from tests.support.health_oracle import HealthOracle
-from tests.support.local_cluster import OSTRAKA, LocalCluster, Member
-from tests.support.releases import LAST_RELEASE, RELEASES, extract_release
+from tests.support.local_cluster import OSTRAKA, LocalCluster, Member, accepted_variables
+from tests.support.releases import LAST_RELEASE, RELEASES, ROLLBACK_RELEASE, extract_release
 from tests.support.store_process import PROGRAM
 from tests.support.waiting import eventually
 
@@ -73,7 +74,7 @@ class OldCluster(LocalCluster):
         """Run an admin command of the earlier release."""
         done = subprocess.run(
             [sys.executable, "-P", "-c", PROGRAM, "admin", *arguments, *["--json"] * with_json],
-            env=self._environment_of("admin") | self._old_environment,
+            env=accepted_variables(self._environment_of("admin") | self._old_environment),
             capture_output=True,
             text=True,
             timeout=180,
@@ -103,12 +104,13 @@ def load_through(s3: Any, prefix: str, digests: dict[str, str]) -> Iterator[None
     "commit",
     [
         pytest.param(PREVIOUS_RELEASE, marks=pytest.mark.faults),
+        pytest.param(ROLLBACK_RELEASE, marks=pytest.mark.soak),
         pytest.param(SECOND_RELEASE, marks=pytest.mark.soak),
         pytest.param(FIRST_RELEASE, marks=pytest.mark.soak),
     ],
 )
 def test_cluster_is_upgraded_one_process_at_a_time(tmp_path: Path, commit: str) -> None:
-    cluster = OldCluster(tmp_path, commit, nodes=3, gateways=2)
+    cluster = OldCluster(tmp_path, commit, nodes=3, gateways=2, environment={NODE_PROCESSES: "2"})
     try:
         cluster.start()
         first, second = client_of(cluster, 0), client_of(cluster, 1)
@@ -158,8 +160,9 @@ def finish_upgrade(cluster: LocalCluster, commit: str) -> None:
     """Run the commands that the cluster of this release needs, and check their effects."""
     oracle = HealthOracle.of_cluster(cluster)
     health = oracle.check(lambda h: not h.has(Code.MIXED_VERSIONS), seconds=SETTLE_SECONDS)
-    assert health.has(Code.NO_RECORD_CHECKSUMS) == (commit != PREVIOUS_RELEASE)
-    if commit != PREVIOUS_RELEASE:
+    lacks_checksums = commit in (FIRST_RELEASE, SECOND_RELEASE)
+    assert health.has(Code.NO_RECORD_CHECKSUMS) == lacks_checksums
+    if lacks_checksums:
         assert admin(cluster, "metadata", "add-checksums")["rewritten"] > 0
         assert admin(cluster, "metadata", "add-checksums")["rewritten"] == 0
     if commit == FIRST_RELEASE:
