@@ -329,6 +329,14 @@ async def test_a_node_is_not_ready_while_a_drive_process_hangs(tmp_path, monkeyp
         assert bytes(tmp_path) not in await health.metrics()
 
 
+async def test_a_process_that_died_before_the_start_is_reported(tmp_path):
+    pool, (own, other) = PoolWithoutForks(), socket.socketpair()
+    pool.channels.append(own)
+    other.close()
+    with own, pytest.raises(AssertionError, match="cannot be reached"):
+        await open_node(pool, node_config(tmp_path), PrelockedFiles(()), None)
+
+
 def test_a_node_that_cannot_fork_holds_its_drives_itself(monkeypatch):
     first = Mock()
     fork = Mock(side_effect=[first, OSError(errno.EAGAIN, "too many processes")])

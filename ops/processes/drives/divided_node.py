@@ -23,6 +23,7 @@ from ops.processes.drives.group_sender import GroupSender
 from ops.processes.drives.pool import DriveProcessPool
 from ops.processes.supervisor import DRIVE_OWNER_FACTOR, STALL_SECONDS, read_hung_seconds
 from ops.runtime.process_metrics import ProcessResourceUsage
+from placement.errors import ProtocolError
 from placement.ids import DriveId, Slot
 from placement.key_chain import KeyChain
 from placement.recovery_speed import RecoverySpeed
@@ -91,7 +92,10 @@ class DividedNode:
         shares = [config.drives[number :: len(self._numbers)] for number in self._numbers]
         for number, drives in enumerate(shares):
             paths = {drive.path for drive in drives}
-            await self._connect(number, [lock for lock in locks if lock.root in paths])
+            try:
+                await self._connect(number, [lock for lock in locks if lock.root in paths])
+            except (OSError, ProtocolError) as error:
+                self._pool.end_node(number, f"cannot be reached ({error})")
         if self._keys is not None:
             self._keys.listeners.add(self._send_keys)
             self._send_keys()
@@ -127,9 +131,9 @@ class DividedNode:
 
     def _send_socket(self, number: int, kind: DescriptorKind) -> socket.socket:
         own, other = socket.socketpair()
-        with other:
+        with own, other:
             send_descriptor(self._pool.channels[number], kind, other.fileno())
-        return own
+            return own.dup()
 
     async def _dial(
         self, number: int, kind: DescriptorKind, hung_seconds: float | None = None
