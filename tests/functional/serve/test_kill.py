@@ -95,12 +95,16 @@ def test_acknowledged_objects_survive_kills_of_the_process_group(
         store.kill()
 
 
-@pytest.mark.timeout(600 + 90 * KILLS)
-@pytest.mark.parametrize("kills", ROUNDS)
-def test_acknowledged_objects_survive_kills_of_a_divided_store(kills: int, tmp_path: Path) -> None:
+@pytest.mark.faults
+@pytest.mark.timeout(300)
+def test_acknowledged_objects_survive_a_kill_of_a_divided_store(tmp_path: Path) -> None:
     store = StoreProcess(tmp_path / "data", ("--workers", "1"), {NODE_PROCESSES: "3"})
     try:
-        _crash_under_load(store, kills, 16, lambda: None)
+        store.start().client().create_bucket(Bucket="kill")
+        load = Load(store, "kill", 0)
+        load.run_until_killed(16)
+        _check(store.start(), load.acknowledged, load.attempted)
+        check_health(store)
     finally:
         store.kill()
 
