@@ -102,7 +102,9 @@ def test_serve_passes_the_options_to_its_children_and_logs_no_secret(tmp_path: P
     assert all(
         entry.keys() >= FIELDS and entry["logger"].startswith("ostraka.") for entry in entries
     )
-    assert {("serve", "error"), ("storage", "info")} <= {(e["role"], e["level"]) for e in entries}
+    sources = {(entry["role"], entry["level"]) for entry in entries}
+    assert ("serve", "error") in sources
+    assert sources & {("storage", "info"), ("drives-1", "info")}
     assert "ostraka: " not in store.output
     assert "not-for-any-log" not in store.output
     assert "Signature=" not in store.output

@@ -145,6 +145,7 @@ def test_up_restarts_a_hung_node_keeper_and_agent(tmp_path: Path) -> None:
         processes = list(descendants(machine.process.pid))
         hung = [pid for pid in processes if Path(f"/proc/{pid}/comm").read_text() in titles]
         assert len(hung) == len(roles)
+        children = [child for pid in hung for child in descendants(pid)]
         suspend(*hung)
         for role in roles:
             machine.await_output(f"{role} has not responded")
@@ -159,4 +160,4 @@ def test_up_restarts_a_hung_node_keeper_and_agent(tmp_path: Path) -> None:
             return bool(body == b"before")
 
         eventually(reads_and_writes, START_SECONDS)
-        assert set(processes) - set(descendants(machine.process.pid)) == set(hung)
+        assert set(processes) - set(descendants(machine.process.pid)) == {*hung, *children}
