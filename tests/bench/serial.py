@@ -79,10 +79,15 @@ class Usage(NamedTuple):
     locked: Mapping[Process, float]
 
 
+def build_launcher(environment: Mapping[str, str]) -> tuple[str, ...]:
+    """Set the variables with `env`, because the test helpers take any PYTHONPATH for a release."""
+    return ("env", *(f"{name}={value}" for name, value in environment.items()))
+
+
 @contextmanager
 def run_serve(directory: Path, environment: dict[str, str]) -> Iterator[Store]:
     options = ("--drives", str(DRIVES), "--workers", "2")
-    store = StoreProcess(directory / "data", options, environment, started_in=directory)
+    store = StoreProcess(directory / "data", options, launcher=build_launcher(environment))
     try:
         store.start()
         assert store.process is not None
@@ -95,17 +100,22 @@ def run_serve(directory: Path, environment: dict[str, str]) -> Iterator[Store]:
 def run_cluster(directory: Path, environment: dict[str, str]) -> Iterator[Store]:
     with killed_at_the_end(new_machines(directory, 3)) as machines:
         for machine in machines:
-            machine.environment = environment
+            machine.environment, machine.launcher = environment, build_launcher(environment)
             machine.drives = tuple(machine.folder / f"d{n}" for n in range(1, DRIVES + 1))
             for drive in machine.drives:
                 drive.mkdir(exist_ok=True)
         start_cluster(machines)
         eventually(lambda: machines[0].admin("status")["state"] == "ok", 120)
         keys = json.loads((machines[0].state / "credentials.json").read_text())
-        yield Store(
-            [machine.process.pid for machine in machines if machine.process],
-            [load.Target(one.url, keys["access_key"], keys["secret_key"]) for one in machines],
-        )
+        try:
+            yield Store(
+                [machine.process.pid for machine in machines if machine.process],
+                [load.Target(one.url, keys["access_key"], keys["secret_key"]) for one in machines],
+            )
+        except Exception as error:
+            for machine in machines:  # the logs are about to be deleted
+                error.add_note(f"{machine.name} with {environment}:\n{machine.output[-2000:]}")
+            raise
 
 
 def read_usage(store: Store, clock: LockClock) -> Usage:
