@@ -20,7 +20,7 @@ class LockClock:
     """Compiles `_lock_clock.c` into a directory, and reads the totals that it records there."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
+        self.directory = directory
         self._library, self._totals = directory / "lock_clock.so", directory / "totals"
         source = Path(__file__).with_suffix(".c")
         options = ["-O2", "-shared", "-fPIC", "-pthread", "-ldl"]
@@ -31,7 +31,7 @@ class LockClock:
 
     def environment(self, tree: Path) -> dict[str, str]:
         """Return the variables for a measured process that runs the code in `tree`."""
-        return {"LD_PRELOAD": str(self._library), "PYTHONPATH": f"{self._directory}:{tree}"}
+        return {"LD_PRELOAD": str(self._library), "PYTHONPATH": f"{self.directory}:{tree}"}
 
     def read_seconds(self, pid: int) -> float:
         """Return the total of all threads of a process. It is 0 for programs other than Python."""

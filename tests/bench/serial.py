@@ -201,7 +201,8 @@ def compare(
     with ExitStack() as stack:
         stores, run = {}, run_serve if kind == "serve" else run_cluster
         for name, environment in sides.items():
-            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            directory = Path(tempfile.mkdtemp(dir=clock.directory))
+            stack.callback(shutil.rmtree, directory)
             stores[name] = stack.enter_context(run(directory, environment | LESS_PERIODIC_WORK))
             if name != baseline:
                 require_process_count(stores[name], clock, int(environment[NODE_PROCESSES]))
