@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 import socket
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Sequence
@@ -214,6 +215,8 @@ class RpcClient:
         peer. The buffers must not change until it completes. A request with a `priority` is
         background work, which the peer may queue. An `is_job` request starts at once but does not
         count as client traffic. Raise ValueError if the request exceeds the frame size limit.
+
+        A call with an infinite timeout runs no timer, so the peer may not learn of its cancellation.
         """
         future: asyncio.Future[Reply] = self._loop.create_future()
         protocol = self._protocol
@@ -224,12 +227,12 @@ class RpcClient:
         flags = JOB_CALL_FLAG if is_job else 0
         if priority is not None:
             flags |= encode_background_flags(priority)
-        deadline_ms = min(int(timeout_seconds * 1000), 0xFFFFFFFF)
+        deadline_ms = int(min(timeout_seconds * 1000, 0xFFFFFFFF))
         if not protocol.send(FrameKind.CALL, request_id, verb, flags, deadline_ms, header, payload):
             future.set_exception(self._not_sent_error())
             return future
         self._calls[request_id] = (future, self._loop.time() + timeout_seconds)
-        if not self._sweeping:
+        if not self._sweeping and timeout_seconds != math.inf:
             self._sweeping = True
             self._loop.call_later(_EXPIRY_CHECK_INTERVAL_SECONDS, self._expire_calls)
         return future
@@ -488,6 +491,6 @@ class RpcClient:
             if not future.done():
                 future.set_exception(ResponseTimeout(f"{self._target}: the request timed out"))
             self._send_cancel(request_id)
-        self._sweeping = bool(self._calls)
+        self._sweeping = any(deadline != math.inf for _, deadline in self._calls.values())
         if self._sweeping:
             self._loop.call_later(_EXPIRY_CHECK_INTERVAL_SECONDS, self._expire_calls)

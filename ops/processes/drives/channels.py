@@ -6,6 +6,7 @@ pickles, so nothing that a client sends is ever unpickled.
 """
 
 import contextlib
+import math
 import os
 import pickle
 import socket
@@ -22,8 +23,8 @@ _Target = TypeVar("_Target")
 _Result = TypeVar("_Result")
 _Arguments = ParamSpec("_Arguments")
 
-CALL_TIMEOUT_SECONDS = 365 * 86400.0
-"""In effect there is none, because a process that stops responding ends its whole node."""
+CALL_TIMEOUT_SECONDS = math.inf
+"""Calls need no limit, because a process that stops responding ends its whole node."""
 _MESSAGE_SIZE_BYTES_MAX = 8192
 
 
