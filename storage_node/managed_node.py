@@ -1,4 +1,4 @@
-"""What the process that runs a node needs from it, whether or not it holds the drives itself."""
+"""The interface through which a node's main process uses it, with or without drive processes."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol

@@ -245,7 +245,7 @@ def _create_or_adopt(
 
 
 def require_usable_drives(rejections: Sequence[DriveRejected], drive_count: int) -> None:
-    """Raise the first rejection if so many of a node's drives have one that it must not start."""
+    """Raise the first rejection if all drives were rejected, or half have unverified identities."""
     unverified = sum(isinstance(error, IdentityUnverified) for error in rejections)
     if rejections and (len(rejections) == drive_count or 2 * unverified >= drive_count):
         raise rejections[0]

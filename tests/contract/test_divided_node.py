@@ -7,7 +7,7 @@ import socket
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
@@ -22,6 +22,7 @@ from ops.processes.drives.opening import open_node
 from ops.processes.drives.pool import DriveProcessPool, fork_drive_processes
 from ops.runtime.process_metrics import ProcessMonitor
 from placement.errors import PeerUnavailable
+from placement.ids import BlobId, DriveId
 from placement.key_chain import KeyChain, encode_keys
 from placement.rpc.client import ChildAddress, RpcClient
 from placement.rpc.handshake import ClusterKey, TcpEndpoint
@@ -45,7 +46,8 @@ from tests.support.storage.nodes import body_of, copies, envelope_of, node_confi
 from tests.support.waiting import eventually_async
 
 KEY, NEW_KEY = b"k" * 32, b"n" * 32
-SMALL, OTHER, LARGE, UNKNOWN = (bytes([number]) * 16 for number in range(1, 5))
+SMALL, OTHER, LARGE, UNKNOWN = (BlobId(bytes([number]) * 16) for number in range(1, 5))
+UNKNOWN_DRIVE = DriveId(UNKNOWN)
 DRIVES = 5
 
 
@@ -63,10 +65,10 @@ async def serve(config, processes):
             pair = socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
             own, other = map(stack.enter_context, pair)
             pool.channels.append(own)
-            running = DriveProcess("drives", other, PortSecurity()).run(asyncio.Event(), list)
+            running = DriveProcess("drives", other, PortSecurity()).run(asyncio.Event(), Mock())
             stack.push_async_callback(cancel_and_wait, asyncio.create_task(running))
             stack.callback(asyncio.get_running_loop().remove_reader, other)
-        opened = await open_node(pool, config, PrelockedFiles(()), None, keys=keys)
+        opened = await open_node(pool, config, PrelockedFiles(()), AsyncMock(), keys=keys)
         stack.push_async_callback(opened.node.close)
         server = opened.build_server({}, "node")
         stack.push_async_callback(server.close)
@@ -95,7 +97,7 @@ def without_age(infos):
 
 
 async def send_every_request(client, drives):
-    """Return the answers, without what differs between runs."""
+    """Return the responses, without what differs between runs."""
     marks = {one.drive: one.mark for one in await client.arrivals(dict.fromkeys(drives, b""), 9)}
     bodies = [body_of(bytes([n]) * 10) for n in range(DRIVES)]
     small, other, large = (
@@ -107,47 +109,49 @@ async def send_every_request(client, drives):
         PutShardRequest(drive, SMALL, n, envelope_of(SMALL, n, 10), 18 * n, 18)
         for n, drive in enumerate(drives)
     ]
-    answers = [await client.put(puts, bodies)]
-    answers.append(await client.put(copies(drives, OTHER, bodies[0], 10), bodies[:1]))
+    responses = [await client.put(puts, bodies)]
+    responses.append(await client.put(copies(drives, OTHER, bodies[0], 10), bodies[:1]))
     staged = await client.open(large)
-    answers += [await client.append(one, [bodies[n]]) for n, one in enumerate(staged)]
+    responses += [await client.append(one, [bodies[n]]) for n, one in enumerate(staged)]
     await client.abort([(one.drive, one.token) for one in staged[1:3]])
     commits = [
         CommitShardRequest(one.drive, one.token, envelope_of(LARGE, n, 10), 18)
         for n, one in enumerate(staged)
     ]
-    answers.append(await client.commit(commits))
+    responses.append(await client.commit(commits))
     shards = small + absent + large
-    answers.append(await client.get([GetShardRequest(*one, 8, n) for n, one in enumerate(shards)]))
-    answers.append(without_age(await client.stat(shards, verify=True)))
+    responses.append(
+        await client.get([GetShardRequest(*one, 8, n) for n, one in enumerate(shards)])
+    )
+    responses.append(without_age(await client.stat(shards, verify=True)))
     blobs = [LARGE, UNKNOWN, SMALL]
-    answers += [sorted(without_age(infos)) for infos in await client.locate(blobs)]
-    answers += map(sorted, await client.holders(blobs))
-    answers += map(sorted, (await client.holders_on(dict.fromkeys(drives[1:], blobs))).values())
-    answers.append({one.drive: one.keys for one in await client.arrivals(marks, 9)})
-    answers.append(set(await client.shard_keys(b"", BLOB_IDS_END, 9)))
-    answers.append(without_age(await client.list(drives[4], None, 9)))
-    answers.append(without_age((await client.search(ShardSearch(drives[4]))).shards))
-    answers.append(await client.time_flush(drives[2]) > 0)
+    responses += [sorted(without_age(infos)) for infos in await client.locate(blobs)]
+    responses += map(sorted, await client.holders(blobs))
+    responses += map(sorted, (await client.holders_on(dict.fromkeys(drives[1:], blobs))).values())
+    responses.append({one.drive: one.keys for one in await client.arrivals(marks, 9)})
+    responses.append(set(await client.shard_keys(b"", BLOB_IDS_END, 9)))
+    responses.append(without_age(await client.list(drives[4], None, 9)))
+    responses.append(without_age((await client.search(ShardSearch(drives[4]))).shards))
+    responses.append(await client.time_flush(drives[2]) > 0)
     for drive in drives:
         await client.report_damage(drive, ShardId(UNKNOWN, 1))
-    answers += [set(await client.damaged(9)), len(await client.damaged(3))]
+    responses += [set(await client.damaged(9)), len(await client.damaged(3))]
     await client.begin_term(2)
     for shard in other:
         with pytest.raises(Superseded):
             await client.delete_surplus(1, [shard])
-    answers += [await client.delete_surplus(2, absent + other), await client.delete(shards)]
-    answers.append(await client.get([]))
-    return answers
+    responses += [await client.delete_surplus(2, absent + other), await client.delete(shards)]
+    responses.append(await client.get([]))
+    return responses
 
 
 @pytest.mark.parametrize("is_direct", [False, True])
-async def test_answers_are_those_of_a_single_process(tmp_path, is_direct):
+async def test_responses_are_those_of_a_single_process(tmp_path, is_direct):
     (tmp_path / "one").mkdir()
     async with serve(node_config(tmp_path / "one", DRIVES), 0) as single:
         drives = single.drives
     shutil.copytree(tmp_path / "one", tmp_path / "three")
-    answers = []
+    responses = []
     for name, processes in (("one", 0), ("three", 3)):
         async with serve(node_config(tmp_path / name, DRIVES, drives), processes) as served:
             await eventually_async(lambda: served.node.trouble.is_healthy(), 30)
@@ -155,8 +159,8 @@ async def test_answers_are_those_of_a_single_process(tmp_path, is_direct):
             if processes and is_direct:
                 await served.client.reports()
                 served.server._handlers.clear()
-            answers.append(await send_every_request(served.client, drives))
-    assert answers[0] == answers[1]
+            responses.append(await send_every_request(served.client, drives))
+    assert responses[0] == responses[1]
 
 
 async def test_every_request_is_served(tmp_path):
@@ -171,7 +175,7 @@ async def test_an_unknown_drive_fails_only_its_own_shard(tmp_path):
         await served.client.reports()
         body = body_of(b"x")
         outcomes = await served.client.put(
-            copies([UNKNOWN, served.drives[2]], SMALL, body, 1), [body]
+            copies([UNKNOWN_DRIVE, served.drives[2]], SMALL, body, 1), [body]
         )
         assert outcomes == (ShardOutcome.DRIVE_FAILED, ShardOutcome.STORED)
 
@@ -211,8 +215,8 @@ async def test_a_problem_in_any_process_ends_the_health_watch(tmp_path):
 
 async def test_the_start_fails_only_if_the_drives_of_all_processes_are_foreign(tmp_path):
     def expecting(*ids):
-        config = node_config(tmp_path, 2, ids)
-        return replace(config, drives=[replace(one, may_adopt=False) for one in config.drives])
+        config = node_config(tmp_path, 2, list(ids))
+        return replace(config, drives=tuple(replace(one, may_adopt=False) for one in config.drives))
 
     async with serve(node_config(tmp_path, 2), 2) as served:
         first = served.drives[0]
@@ -227,12 +231,12 @@ async def test_a_group_that_needs_many_messages_keeps_its_order(tmp_path, monkey
     monkeypatch.setattr(group_sender, "MESSAGE_SIZE_BYTES", 200)
     monkeypatch.setattr(group_sender, "UNANSWERED_SIZE_BYTES_MAX", 500)
     async with serve(node_config(tmp_path), 2) as served:
-        drives, body = [*served.drives, UNKNOWN] * 5, body_of(b"x")
+        drives, body = [*served.drives, UNKNOWN_DRIVE] * 5, body_of(b"x")
         done = asyncio.get_running_loop().create_future()
         appends = describe_puts(copies(drives, SMALL, body, 1), memoryview(body))
         served.node.append_group(appends, done.set_result)
         assert [one is ShardOutcome.STORED for one in await done] == [
-            one != UNKNOWN for one in drives
+            one != UNKNOWN_DRIVE for one in drives
         ]
         assert len((await served.client.holders([SMALL]))[0]) == 15
 
@@ -334,7 +338,7 @@ async def test_a_process_that_died_before_the_start_is_reported(tmp_path):
     pool.channels.append(own)
     other.close()
     with own, pytest.raises(AssertionError, match="cannot be reached"):
-        await open_node(pool, node_config(tmp_path), PrelockedFiles(()), None)
+        await open_node(pool, node_config(tmp_path), PrelockedFiles(()), AsyncMock())
 
 
 def test_a_node_that_cannot_fork_holds_its_drives_itself(monkeypatch):

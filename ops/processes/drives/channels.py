@@ -29,7 +29,7 @@ _MESSAGE_SIZE_BYTES_MAX = 8192
 
 
 class DescriptorKind(IntEnum):
-    """What a descriptor is for."""
+    """The purpose of a descriptor that the main process sends."""
 
     CLIENT = 0
     """A connection that is not authenticated yet."""

@@ -251,19 +251,19 @@ class DividedNode:
         await self.refresh()
 
     def set_recovery_speed(self, speed: RecoverySpeed) -> None:
-        self._tell_all(lambda process: process.call(DriveProcess.set_recovery_speed, speed))
+        self._notify_all(lambda process: process.call(DriveProcess.set_recovery_speed, speed))
 
     def allow_log_truncation(self, revision: int) -> None:
         if revision > self._log_floor:
             self._log_floor = revision
-            self._tell_all(lambda one: one.call(DriveProcess.allow_log_truncation, revision))
+            self._notify_all(lambda one: one.call(DriveProcess.allow_log_truncation, revision))
 
     def _send_keys(self) -> None:
         keys = self._keys
         assert keys is not None
-        self._tell_all(lambda one: one.call(DriveProcess.use_keys, keys.cluster_key, keys.use))
+        self._notify_all(lambda one: one.call(DriveProcess.use_keys, keys.cluster_key, keys.use))
 
-    def _tell_all(self, call: Callable[[_Process], Coroutine[Any, Any, None]]) -> None:
+    def _notify_all(self, call: Callable[[_Process], Coroutine[Any, Any, None]]) -> None:
         """Send each process a call, which takes effect before the next `refresh` returns."""
         for number, process in enumerate(self._processes):
             self._start_task(number, call(process))

@@ -55,7 +55,7 @@ class PortSecurity(NamedTuple):
 
 
 class DriveProcessState(msgspec.Struct):
-    """What the main process knows about a drive process."""
+    """The state that a drive process reports to the main process."""
 
     reports: tuple[DriveReport, ...]
     slots: dict[Slot, DriveId | None]

@@ -98,6 +98,7 @@ def test_shards_bypass_the_main_process_of_a_node_with_tls(tmp_path, options):
         s3, node, body = client_of(cluster), cluster.members["node1"], os.urandom(8 << 20)
 
         def is_bypassed():
+            assert node.process is not None
             before = bytes_read_by(node.process.pid)
             with contextlib.suppress(ClientError):
                 s3.put_object(Bucket=BUCKET, Key="large", Body=body)
@@ -145,7 +146,7 @@ def test_the_first_process_of_a_container_reaps_orphaned_drive_processes(directo
         storage = Path(f"/proc/{before[0]}/stat").read_text().rpartition(")")[2].split()[1]
         os.kill(int(storage), signal.SIGKILL)
         wait_for_replacements(store, before)
-        eventually(lambda: set(before).isdisjoint(descendants(store.process.pid)), 10)
+        eventually(lambda: not any(Path(f"/proc/{pid}").exists() for pid in before), 10)
     finally:
         store.kill()
 
@@ -156,6 +157,7 @@ def test_a_cluster_fails_no_request_when_a_drive_process_dies(tmp_path):
         with Clients(s3, "load") as clients:
             clients.await_progress()
             os.kill(drive_processes(node)[1], signal.SIGKILL)
+            assert node.process is not None
             assert node.process.wait(30) == 1
             assert "drive process 2" in node.output
             clients.await_progress()
