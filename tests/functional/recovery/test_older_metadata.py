@@ -168,6 +168,8 @@ def test_running_store_repairs_its_metadata_automatically(tmp_path: Path) -> Non
 
     try:
         running.start()
+        # A second snapshot is written only if something changes after the first has begun.
+        eventually(lambda: snapshot_count() > 0, 60)
         assert uses("before")
         eventually(lambda: snapshot_count() > 1, 60)
         for name in ("metadata.sqlite", "metadata.sqlite-wal"):
