@@ -274,9 +274,11 @@ def test_a_session_name_does_not_hide_an_openid_administrator(store, audit_log, 
 
 def test_a_copy_of_the_metadata_is_audited_unlike_other_reads(store, audit_log, name):
     key = create_administrator(store, name)
-    send_as(store, key, "GET", "/api/v1/status").raise_for_status()
+    other = create_administrator(store, f"{name}-other")
     # A new store has no copy yet.
-    assert send_as(store, key, "GET", "/api/v1/metadata-copy").status_code in (200, 409)
+    eventually(lambda: send_as(store, other, "GET", "/api/v1/metadata-copy").is_success, 60)
+    for path in ("status", "metadata-copy"):
+        send_as(store, key, "GET", f"/api/v1/{path}").raise_for_status()
 
     def audited():
         lines = read_lines(audit_log)
