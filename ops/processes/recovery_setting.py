@@ -7,7 +7,7 @@ from gateway.metadata.limit_records import StoreSettings
 from gateway.metadata.records import RecordError, decode
 from gateway.metadata.watched_cache import WatchedCache
 from placement.metastore.interface import Metastore
-from placement.recovery_speed import parse_recovery_speed
+from placement.recovery_speed import DEFAULT_RECOVERY_SPEED, parse_recovery_speed
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.managed_node import ManagedNode
 
@@ -16,7 +16,7 @@ log = logging.getLogger("ostraka.node")
 
 def follow_recovery_speed(metastore: Metastore, node: ManagedNode) -> WatchedCache:
     """Start watching the setting, and return the watch, which the caller must close."""
-    current = parse_recovery_speed(StoreSettings().recovery_speed)
+    current = DEFAULT_RECOVERY_SPEED
 
     def apply(key: bytes, value: bytes | None) -> None:
         nonlocal current

@@ -1,7 +1,6 @@
 """A drive process: a `Node` with some of a machine's drives, controlled by the main process."""
 
 import asyncio
-import contextlib
 import logging
 import socket
 import ssl
@@ -28,6 +27,7 @@ from placement.rpc.client import RpcClient
 from placement.rpc.handshake import ClusterKey
 from placement.rpc.server import Request, RpcServer
 from placement.runtime.clock import SystemClock, SystemRandomness, pause_until_tick
+from placement.runtime.supervised_tasks import wait_at_most
 from storage_node.drive.appends import LogDrive, SegmentAppend
 from storage_node.drive.lock import DriveLock, PrelockedFiles
 from storage_node.drive.supervisor import DriveConfig, NodeConfig
@@ -171,9 +171,7 @@ class DriveProcess:
         """Return the state after a second, or as soon as a healthy process has a problem."""
         pause = pause_until_tick(asyncio.get_running_loop().time(), STATE_INTERVAL_SECONDS)
         if was_healthy:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause):
-                    await self._node.trouble.wait()
+            await wait_at_most(pause, self._node.trouble.wait())
         else:
             await asyncio.sleep(pause)
         return await self.read_state()
