@@ -35,9 +35,9 @@ class ScanUrgency(IntEnum):
 
 SCAN_SECONDS_PER_PASS = {ScanUrgency.ROUTINE: 30.0, ScanUrgency.SOON: 150.0, ScanUrgency.NOW: 600.0}
 """The most time that one pass spends on the full scan."""
-PASSES_PER_SCAN = {ScanUrgency.ROUTINE: 288, ScanUrgency.SOON: 60, ScanUrgency.NOW: 1}
-"""The number of passes over which a full scan is spread: two days, ten hours or none."""
-SCAN_SHARDS_PER_PASS_MIN = 50_000
+PASSES_PER_SCAN = 288
+"""The number of passes over which a full scan is spread: two days."""
+SCAN_SHARDS_PER_PASS_MIN = 20_000
 
 
 class SweepPosition(Record, frozen=True, kw_only=True):
@@ -66,8 +66,9 @@ def request_scan(position: SweepPosition, urgency: ScanUrgency) -> SweepPosition
 
 def shards_per_pass(urgency: ScanUrgency, shards: int) -> float:
     """Return how many of a store's shards one pass scans, if it has the time."""
-    passes = PASSES_PER_SCAN[urgency]
-    return math.inf if passes == 1 else max(shards / passes, SCAN_SHARDS_PER_PASS_MIN)
+    if urgency is ScanUrgency.NOW:
+        return math.inf
+    return max(shards / PASSES_PER_SCAN, SCAN_SHARDS_PER_PASS_MIN)
 
 
 def begin_scan(position: SweepPosition, drives: int, shards: int, now_ms: int) -> SweepPosition:
