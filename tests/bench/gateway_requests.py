@@ -15,6 +15,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from urllib.parse import quote
 
@@ -49,6 +50,9 @@ CONNECTIONS = 16
 Row = dict[str, Any]
 
 
+_TLS = SimpleNamespace(version=lambda: "TLSv1.3")
+
+
 class ListTransport:
     """A transport that accepts all bytes at once and keeps the start of each response."""
 
@@ -78,7 +82,8 @@ class ListTransport:
             self.write(buffer)
 
     def get_extra_info(self, name: str) -> Any:
-        return ("127.0.0.1", 1) if name == "peername" else None
+        # Without TLS, the gateway would write streamed bodies straight to a socket.
+        return {"peername": ("127.0.0.1", 1), "ssl_object": _TLS}.get(name)
 
     def get_write_buffer_size(self) -> int:
         return 0
@@ -92,7 +97,9 @@ class ListTransport:
 
     def resume_reading(self) -> None: ...
 
-    def close(self) -> None: ...
+    def close(self) -> None:
+        if self.completed is not None and not self.completed.done():
+            self.completed.set_exception(ConnectionError("the gateway closed the connection"))
 
     abort = write_eof = close
 
