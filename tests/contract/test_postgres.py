@@ -107,6 +107,40 @@ def test_random_transactions_give_the_results_of_the_reference(empty_database: s
     run(scenario)
 
 
+def test_the_keys_of_the_next_batch_are_read_during_a_commit(empty_database, monkeypatch) -> None:
+    commit, read = PostgresDatabase.commit, PostgresDatabase.read_for_batch
+    keys = [b"changed", b"kept", *(b"new%d" % number for number in range(100))]
+    looked_up: list[list[bytes]] = []
+    is_committing, has_read = asyncio.Event(), asyncio.Event()
+
+    async def slow_commit(self, wanted):
+        if wanted.updated:
+            is_committing.set()
+            await has_read.wait()
+        return await commit(self, wanted)
+
+    async def recorded_read(self, query):
+        result = await read(self, query)
+        if query.keys and is_committing.is_set():
+            looked_up.append(query.keys)
+            has_read.set()
+        return result
+
+    async def scenario() -> None:
+        async with postgres_store(empty_database) as running:
+            store = running.writer
+            await store.txn(Txn((), (Put(b"changed", b"1"), Put(b"kept", b"1"))))
+            first = asyncio.create_task(put(store, b"changed"))
+            await is_committing.wait()
+            await asyncio.gather(first, *(put(store, key) for key in keys))
+            assert looked_up == [keys, [b"changed"]]
+            assert [kv and kv.version for kv in await store.get_many(keys[:3])] == [3, 2, 1]
+
+    monkeypatch.setattr(PostgresDatabase, "commit", slow_commit)
+    monkeypatch.setattr(PostgresDatabase, "read_for_batch", recorded_read)
+    run(scenario)
+
+
 def test_two_writers_lose_no_update(empty_database: str) -> None:
     async def count(store: Metastore) -> None:
         for _ in range(3):

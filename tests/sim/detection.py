@@ -37,7 +37,7 @@ DETECTING_SEEDS: dict[str, int] = {
     "refusals_need_no_commit": 0,
     "unconfirmed_commits_are_acknowledged": 0,
     "unsafe_settings_are_accepted": 0,
-    "settings_are_not_checked_after_a_wait": 6,
+    "settings_are_not_checked_after_a_wait": 11,
     "old_logs_are_read": 0,
     "every_commit_counts_as_confirmed": 1,
     "new_primaries_are_read_at_once": 1,
@@ -49,6 +49,7 @@ DETECTING_SEEDS: dict[str, int] = {
     "compared_ranges_are_loaded": 0,
     "first_keys_decide_comparisons": 0,
     "outdated_scans_are_used": 0,
+    "outdated_rows_are_used": 0,
 }
 """A seed that is known to detect each mutation.
 

@@ -12,6 +12,7 @@ from typing import Any
 
 import ops.keeper.gc.garbage
 import ops.keeper.gc.write_windows
+from placement.metastore.postgres import writer as postgres_writer
 from storage_node.formats.identity import DriveRejected
 from tests.sim.appends import AppendWorkload, has_appends
 from tests.sim.bucket_history.workload import HistoryWorkload, keeps_history
@@ -150,6 +151,7 @@ def run_drive_seed(seed: int, mutate: Callable[[], None] | None = None) -> RunRe
 def run_postgres_seed(seed: int, mutate: Callable[[], None] | None = None) -> RunResult:
     """Run one seed of the simulation of the metadata writer. Use a separate process."""
     logging.getLogger("ostraka.metadata").disabled = True
+    postgres_writer._READ_AHEAD_REQUESTS_MIN = 1 + seed % 3  # there are only a few clients
     if mutate is not None:
         mutate()
     loop = VirtualLoop()

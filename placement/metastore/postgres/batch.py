@@ -6,7 +6,7 @@ compared.
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain
 
@@ -192,6 +192,10 @@ class Batch:
         """The changed keys in order, which are needed only if the batch has scans."""
         self._granted: dict[int, int] = {}
         self._revoked: list[int] = []
+
+    @property
+    def changed_keys(self) -> Container[bytes]:
+        return self._existed
 
     def has_changed_scanned_range(self, scans: range) -> bool:
         """Return whether an earlier request in the batch changed a key that these scans cover.

@@ -119,7 +119,8 @@ class PostgresDatabase:
         keys are spread over several connections while lookups are slow."""
         keys, count = query.keys, 1
         if self._seconds_per_key > _COLD_SECONDS_PER_KEY:
-            count = max(1, min(_WRITER_CONNECTIONS, len(keys) // _KEYS_PER_CONNECTION_MIN))
+            # One connection is left for the commit that may be running.
+            count = max(1, min(_WRITER_CONNECTIONS - 1, len(keys) // _KEYS_PER_CONNECTION_MIN))
         began = time.monotonic()
         if count == 1:
             row = await _read_row(self._writer_pool, query, with_settings=True)

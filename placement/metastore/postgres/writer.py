@@ -2,7 +2,8 @@
 
 A batch takes two statements. One reads the keys that its requests depend on, and the other writes
 their changes with the next row of the log. That row is accepted only as the successor of the row
-that was read, so two writers at once are slow but never wrong.
+that was read, so two writers at once are slow but never wrong. Under load, most keys of the next
+batch are read while one commits.
 
 Every request is answered only after a commit that a standby has confirmed, even if it changes
 nothing. What it read may otherwise exist on the primary alone, and be lost in a failover.
@@ -12,9 +13,10 @@ import asyncio
 import logging
 import math
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing
 from copy import copy
+from itertools import islice
 from typing import Any, NamedTuple
 
 import msgspec
@@ -44,6 +46,7 @@ from placement.metastore.postgres.batch import (
 )
 from placement.metastore.postgres.database import Database, LogPosition, Query, Snapshot
 from placement.metastore.postgres.ownership import add_elected_flag, is_by_elected_writer
+from placement.metastore.postgres.read_ahead import KeyLookup, KnownRows, rows_after_commit
 from placement.metastore.postgres.reader import TRUSTED_AGE_SECONDS, DatabaseReader
 from placement.metastore.postgres.safety import require_safe_settings
 from placement.metastore.postgres.watches import CommitLogWatches
@@ -73,6 +76,8 @@ _BATCH_REQUESTS_MAX = 512
 _BATCH_SIZE_BYTES_MAX = 2 << 20
 _BATCH_UNLIMITED_SCANS_MAX = 16
 _EXPIRED_LEASES_PER_BATCH = 64
+_READ_AHEAD_REQUESTS_MIN = 64
+"""The fewest waiting requests whose keys are worth a statement of their own."""
 
 GetMany = Callable[[Sequence[bytes]], Awaitable[tuple[KeyValue | None, ...]]]
 _ScanIndexesOrError = range | Exception
@@ -130,6 +135,8 @@ class MetadataWriter:
         self._watches: CommitLogWatches | None = None
         """The active watches, or None until this writer has loaded the database's current state."""
         self._confirmed: LogPosition | None = None
+        self._known_rows = KnownRows()
+        """The rows that were read ahead, as of `_confirmed`."""
         self._noted: LogPosition | None = None
         self._awaited_timeline = ""
         self._queue: deque[_QueuedRequest] = deque()
@@ -274,8 +281,13 @@ class MetadataWriter:
         """
         assert self._confirmed is not None
         recent = watches.recent
-        query, scans = self._plan_batch(recent, self._confirmed.revision)
-        snapshot = await self._read(query)
+        self._queue = deque(
+            queued for queued in self._queue if queued.promise is None or not queued.promise.done()
+        )
+        self._queue_expired_leases()
+        query, scans = _plan_batch(self._queue, recent, self._confirmed.revision)
+        known, self._known_rows = self._known_rows, KnownRows()
+        snapshot = known.complete_snapshot(await self._read(known.reduce_query(query)))
         head = snapshot.head
         if head.position != self._confirmed or head.timeline != head.written_on_timeline:
             await self._pause_after_conflict()
@@ -290,40 +302,54 @@ class MetadataWriter:
                     outcomes[index] = batch.apply(queued.request, own_scans)
                 except PlacementError as rejection:
                     outcomes[index] = rejection
+        reading = asyncio.create_task(self._read_ahead(len(scans), recent, head.position))
+        try:
+            if await self._commit_and_respond(batch, watches, outcomes, len(scans)):
+                self._has_requests.set()  # ends the wait of `reading`
+                self._known_rows = rows_after_commit(
+                    await reading, head.position, self._confirmed, batch.changed_keys
+                )
+                return True
+        finally:
+            reading.cancel()
+        await self._pause_after_conflict()
+        return False
+
+    async def _commit_and_respond(
+        self, batch: Batch, watches: CommitLogWatches, outcomes: dict[int, Any], planned: int
+    ) -> bool:
         async with self._committing:
             try:
                 is_committed = await self._commit(batch, watches)
             except OutcomeUnknown as error:
-                self._send_outcomes(dict.fromkeys(outcomes, error), len(scans))
+                self._send_outcomes(dict.fromkeys(outcomes, error), planned)
                 raise
             if is_committed:
-                self._send_outcomes(outcomes, len(scans))
-        if not is_committed:
-            await self._pause_after_conflict()
+                self._send_outcomes(outcomes, planned)
         return is_committed
 
-    def _plan_batch(
-        self, recent: RecentRevisions, revision: int
-    ) -> tuple[Query, list[_ScanIndexesOrError]]:
-        """Build the query for the next batch. Also return each request's scan indexes or error."""
-        self._queue = deque(
-            queued for queued in self._queue if queued.promise is None or not queued.promise.done()
-        )
-        self._queue_expired_leases()
-        plan = BatchPlan(recent, revision)
-        scans: list[_ScanIndexesOrError] = []
-        for queued in self._queue:
+    async def _read_ahead(
+        self, first: int, recent: RecentRevisions, position: LogPosition
+    ) -> list[KeyLookup]:
+        """While a batch commits, look up the keys of the queued requests from index `first` on."""
+        lookups: list[KeyLookup] = []
+        end = first + _BATCH_REQUESTS_MAX
+        while self._committing.locked() and first < end:
+            available = min(len(self._queue), end) - first
+            if available < _READ_AHEAD_REQUESTS_MIN:
+                self._has_requests.clear()
+                await self._has_requests.wait()
+                continue
+            query, planned = _plan_batch(islice(self._queue, first, end), recent, position.revision)
             try:
-                scans.append(plan.add(queued.request))
-            except PlacementError as rejection:
-                scans.append(rejection)
-            if (
-                len(scans) >= _BATCH_REQUESTS_MAX
-                or plan.size_bytes >= _BATCH_SIZE_BYTES_MAX
-                or plan.unlimited_scans >= _BATCH_UNLIMITED_SCANS_MAX
-            ):
+                lookups.append(KeyLookup(query.keys, await self._read(Query(keys=query.keys))))
+            except MetastoreUnavailable as error:
+                _log.debug("the next batch's keys were not read ahead: %s", error)
                 break
-        return plan.query, scans
+            if len(planned) < available:  # the next batch is full
+                break
+            first += available
+        return lookups
 
     def _queue_expired_leases(self) -> None:
         now = self._clock.monotonic()
@@ -443,6 +469,7 @@ class MetadataWriter:
             _resolve_promise(self._queue.popleft().promise, error)
 
     def _end_watches(self, error: MetastoreUnavailable) -> None:
+        self._known_rows = KnownRows()
         if self._watches is not None:
             self._watches.fail(error)
             self._watches = None
@@ -479,6 +506,26 @@ class MetadataWriter:
                     await self._database.prune_log(LOG_KEPT_SECONDS)
                 except MetastoreUnavailable as error:
                     _log.debug("the database's log was not pruned: %s", error)
+
+
+def _plan_batch(
+    requests: Iterable[_QueuedRequest], recent: RecentRevisions, revision: int
+) -> tuple[Query, list[_ScanIndexesOrError]]:
+    """Build the query for the requests that fit into a batch, with each one's scans or error."""
+    plan = BatchPlan(recent, revision)
+    scans: list[_ScanIndexesOrError] = []
+    for queued in requests:
+        try:
+            scans.append(plan.add(queued.request))
+        except PlacementError as rejection:
+            scans.append(rejection)
+        if (
+            len(scans) >= _BATCH_REQUESTS_MAX
+            or plan.size_bytes >= _BATCH_SIZE_BYTES_MAX
+            or plan.unlimited_scans >= _BATCH_UNLIMITED_SCANS_MAX
+        ):
+            break
+    return plan.query, scans
 
 
 def _resolve_promise(promise: TxnPromise | None, outcome: Any) -> None:

@@ -145,3 +145,8 @@ def first_keys_decide_comparisons(_: None) -> None:
 @mutation("a request waits for the next batch if its range has changed in this one", POSTGRES)
 def outdated_scans_are_used(_: None) -> None:
     Batch.has_changed_scanned_range = lambda self, scans: False
+
+
+@mutation("a key that was read ahead is read again if the previous batch changed it", POSTGRES)
+def outdated_rows_are_used(_: None) -> None:
+    Batch.changed_keys = ()

@@ -397,4 +397,5 @@ PROMISES = (
         "the writer reads only the rows that decide a batch",
         ("compared_ranges_are_loaded", "first_keys_decide_comparisons", "outdated_scans_are_used"),
     ),
+    Promise("a row that was read ahead is used only if it is current", ("outdated_rows_are_used",)),
 )
