@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import TypeVar
 
 from storage_node.io.blocking_calls import BlockingCallRunner
@@ -56,7 +57,9 @@ class FdCache:
         while the same open file is used. Other reads leave it to the cached reads of the event loop.
         """
         files, drop_count = self._files, self._drop_count
-        taken = [self._fds.pop(path)] if is_sequential and path in self._fds else []
+        if path in self._fds and not is_sequential:
+            return await calls("a read", partial(self._open_and_read, path, read))
+        taken = [self._fds.pop(path)] if path in self._fds else []
 
         def work() -> tuple[int, T]:
             try:
@@ -80,6 +83,13 @@ class FdCache:
         else:  # the file may have been replaced, or its disk is no longer in use
             self._close(fd)
         return result
+
+    def _open_and_read(self, path: str, read: Callable[[int], T]) -> T:
+        fd = self._files.open(path, os.O_RDONLY)
+        try:
+            return read(fd)
+        finally:
+            self._files.close(fd)
 
     def _keep_or_reopen(self, fd: int, path: str) -> int:
         """Return `fd` if `path` still names its file, or else close it and open `path`. Blocks.

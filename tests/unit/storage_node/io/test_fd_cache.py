@@ -52,6 +52,14 @@ async def test_sequential_reads_open_their_file_once(tmp_path):
     assert (reads.files.opened, reads.files.closed) == (1, 1)
 
 
+async def test_a_random_read_closes_its_own_descriptor_in_the_same_call(tmp_path):
+    reads, closed_later = Reads(tmp_path / "shard"), []
+    reads.cache._close = closed_later.append
+    assert [await reads.start(reads.read, is_sequential=False) for _ in range(3)] == [b"old"] * 3
+    assert (reads.files.opened, reads.files.closed, closed_later) == (3, 2, [])
+    reads.files.close(reads.cache.get(str(tmp_path / "shard")))
+
+
 async def test_a_file_that_is_replaced_during_a_read_is_opened_again(tmp_path):
     reads = Reads(tmp_path / "shard")
     await reads.start(reads.read)
