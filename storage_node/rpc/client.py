@@ -34,8 +34,9 @@ from storage_node.interface import (
 )
 from storage_node.rpc import wire
 from storage_node.rpc.bulk_connection import BULK_SIZE_BYTES_MIN, BulkConnection
-from storage_node.rpc.direct_connections import DirectConnections
+from storage_node.rpc.direct_connections import DirectConnections, SplitCall
 from storage_node.rpc.send_window import SendWindow
+from storage_node.rpc.splitting import RequestPart
 from storage_node.rpc.wire import MessageDecoder, NodeVerb
 from storage_node.scrub_step import ScrubRequest, ScrubResult
 
@@ -158,7 +159,10 @@ class NodeClient:
         rpc = self._rpc if over is None else await over.choose(self._rpc)
         try:
             direct = self._direct
-            if direct.layout and (split := await direct.plan(rpc, verb, header, payload)):
+            split = await direct.plan(rpc, verb, header, payload) if direct.layout else None
+            if split is None and verb is NodeVerb.OPEN:  # for the cleanup after a cancellation
+                split = SplitCall(verb, [RequestPart(0, header)], [rpc])
+            if split is not None:
                 return await split.send(timeout_seconds, priority, self.is_probe)
             return await rpc.call(
                 verb,

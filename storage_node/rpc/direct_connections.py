@@ -30,7 +30,12 @@ class SplitCall(NamedTuple):
     connections: Sequence[RpcClient]
 
     async def send(self, timeout_seconds: float, priority: int | None, is_job: bool) -> Reply:
-        """Send all parts and return the merged reply. Raises the error of any part that fails."""
+        """Send all parts and return the merged reply. Raises the error of any part that fails.
+
+        If an OPEN fails or is cancelled, its caller never learns the tokens. The shards are then
+        aborted when the replies arrive.
+        """
+        is_open = self.verb == NodeVerb.OPEN
         calls: list[asyncio.Future[Reply]] = []
         try:
             for part, rpc in zip(self.parts, self.connections, strict=True):
@@ -44,14 +49,20 @@ class SplitCall(NamedTuple):
                         is_job=is_job,
                     )
                 )
-            return merge_replies(self.verb, self.parts, [await call for call in calls])
+            replies = [await (asyncio.shield(call) if is_open else call) for call in calls]
+            return merge_replies(self.verb, self.parts, replies)
         except BaseException:
             for part, rpc, call in zip(self.parts, self.connections, calls, strict=False):
-                call.cancel()
-                if not call.cancelled() and not call.exception() and self.verb == NodeVerb.OPEN:
-                    # The caller will never learn these tokens.
-                    abort_staged_shards(rpc, opened_shards(part.header, call.result()))
+                if is_open:
+                    call.add_done_callback(partial(_abort_opened, rpc, part.header))
+                elif not call.cancel() and not call.cancelled():
+                    call.exception()  # only the first error is reported
             raise
+
+
+def _abort_opened(rpc: RpcClient, header: Buffer, call: asyncio.Future[Reply]) -> None:
+    if call.exception() is None:
+        abort_staged_shards(rpc, opened_shards(header, call.result()))
 
 
 def abort_staged_shards(rpc: RpcClient, shards: wire.AbortMessage) -> None:

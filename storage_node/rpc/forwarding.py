@@ -3,11 +3,9 @@
 This serves clients of earlier releases, and those whose direct connections are not open.
 """
 
-import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 
-from placement.buffer import Buffer
 from placement.errors import PeerUnavailable, ProtocolError
 from placement.ids import DriveId
 from placement.rpc.client import Reply, RpcClient
@@ -75,18 +73,7 @@ class RequestForwarder:
             drive, _ = _decode_append(request.header)
             async with self._windows[call.connections[0]].reserve(drive, request.size_bytes):
                 return await send()
-        if call.verb != NodeVerb.OPEN:
-            return await send()
-        opening = asyncio.create_task(send())
-        try:
-            return await asyncio.shield(opening)
-        except asyncio.CancelledError:  # the client will never learn the tokens
-            opening.add_done_callback(partial(self._abort_opened, request.header))
-            raise
-
-    def _abort_opened(self, header: Buffer, opening: asyncio.Task[Reply]) -> None:
-        if not opening.cancelled() and opening.exception() is None:
-            self._abort_staged(opened_shards(header, opening.result()))
+        return await send()
 
     def _staged_by(self, connection: Connection) -> set[tuple[bytes, int]]:
         """Return a connection's staged shards, which are aborted when it closes."""

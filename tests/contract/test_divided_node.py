@@ -257,6 +257,27 @@ async def test_a_client_that_leaves_during_a_forwarded_open_leaves_no_shard(tmp_
         await eventually_async(lambda: not served.node.stats()["staged"], 10)
 
 
+@pytest.mark.parametrize(("processes", "is_direct"), [(0, False), (2, False), (2, True)])
+async def test_a_cancelled_open_leaves_no_shard(tmp_path, monkeypatch, processes, is_direct):
+    """Status takes a forgotten shard for a running upload, which holds up rolling restarts."""
+    open_shards = Node.open_shards
+
+    async def open_and_cancel(node, shards):
+        staged = await open_shards(node, shards)
+        opening.cancel()
+        return staged
+
+    monkeypatch.setattr(Node, "open_shards", open_and_cancel)
+    async with serve(node_config(tmp_path), processes) as served:
+        if is_direct:
+            await served.client.reports()
+        shards = [(drive, ShardId(LARGE, 0)) for drive in served.drives]
+        opening = asyncio.create_task(served.client.open(shards))
+        await asyncio.wait([opening])
+        await served.node.refresh()
+        await eventually_async(lambda: not served.node.stats()["staged"], 10)
+
+
 async def test_a_burst_of_forwarded_reads_does_not_end_the_node(tmp_path):
     async with serve(node_config(tmp_path), 2) as served:
         drive, body = served.drives[0], body_of(bytes(200_000))

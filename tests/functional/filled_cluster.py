@@ -118,7 +118,11 @@ class FilledCluster:
         def is_whole(blob: LocatedBlob) -> bool:
             return blob.tolerance == 2 and all(shard.health == "whole" for shard in blob.shards)
 
-        eventually(is_settled, SETTLE_SECONDS, "the cluster does not become fully redundant")
+        try:
+            eventually(is_settled, SETTLE_SECONDS, "the cluster does not become fully redundant")
+        except AssertionError as error:
+            error.add_note(f"its problems are {self.status()['problems']}")
+            raise
         located = locate_all(self.cluster, self.digests)
         assert [key for key, blobs in located.items() if not all(map(is_whole, blobs))] == []
         for key, digest in self.digests.items():

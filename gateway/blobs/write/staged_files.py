@@ -48,7 +48,12 @@ class ShardFileWriter:
             for index, response in zip(indices, responses, strict=True):
                 opened[index] = response
 
-        await self._call_nodes_concurrently(plan, range(len(plan.targets)), on_node)
+        try:
+            await self._call_nodes_concurrently(plan, range(len(plan.targets)), on_node)
+        except BaseException:
+            early = [shard for shard in opened if isinstance(shard, StagedShard)]
+            await asyncio.shield(self._abort_staged_shards(plan, early))
+            raise
         shards: list[StagedShard] = []
         for index, response in enumerate(opened):
             if isinstance(response, ShardOutcome):

@@ -428,6 +428,19 @@ async def test_cancelled_writes_release_their_buffers(tmp_path: Path) -> None:
         assert await f.read(stored) == bytes(LARGE)
 
 
+async def test_a_write_that_is_cancelled_while_one_node_is_slow_leaves_no_file(monkeypatch) -> None:
+    async def hang(shards):
+        asyncio.get_running_loop().call_soon(writing.cancel)
+        await asyncio.Event().wait()
+
+    async with running(three_nodes()) as f:
+        monkeypatch.setattr(f.nodes["n1"], "open", hang)
+        writing = asyncio.create_task(f.write(bytes(LARGE)))
+        await asyncio.wait([writing])
+        assert "open" in f.nodes["n0"].calls
+        assert not any(node.staged for node in f.nodes.values())
+
+
 async def test_many_large_writes_share_few_buffers(tmp_path: Path) -> None:
     data = random.Random(10).randbytes(LARGE)
     async with running(one_node(tmp_path)) as f:
