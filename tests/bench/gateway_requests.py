@@ -13,7 +13,8 @@ import json
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -22,7 +23,7 @@ from urllib.parse import quote
 import uvloop
 
 from gateway.app import Gateway
-from gateway.context import Context
+from gateway.context import Context, KeyServices
 from gateway.http.access_log import AccessLog
 from gateway.http.message import HttpRequest
 from gateway.http.protocol import HttpProtocol
@@ -283,10 +284,9 @@ def _membership(description: Path) -> ClusterSettings | None:
     return cluster_settings(cluster["etcd"], None, None, None, Path(cluster["cluster_key_file"]))
 
 
-async def measure(
-    store: StoreProcess, show: Callable[[Row], None], names: Sequence[str], log: Path
-) -> list[Row]:
-    """Join the store as a worker and run the cases."""
+@asynccontextmanager
+async def joined_as_worker(store: StoreProcess) -> AsyncIterator[list[Worker]]:
+    """Join the store as a worker, and yield connections to that worker."""
     clients = await connect(_settings(store), buffers=12)
     context = Context(
         metadata=clients.metadata,
@@ -294,9 +294,10 @@ async def measure(
         clock=clients.clock,
         randomness=clients.randomness,
         region=load.REGION,
+        encryption=KeyServices(clients.keys, clients.keys),
     )
     gateway = Gateway(context, OPERATIONS, domains=(), counts=RequestCounts())
-    access_log = AccessLog(log, clock=clients.clock)
+    access_log = AccessLog(store.directory.parent / "access.log", clock=clients.clock)
 
     def finished(request: HttpRequest) -> None:
         gateway.record_metrics(request)
@@ -311,13 +312,39 @@ async def measure(
     )
     service.start()
     target = load.Target(store.endpoint, *store.credentials)
-    bench = Bench([Worker(service, target) for _ in range(CONNECTIONS)], show, names)
     try:
-        await bench.run()
+        yield [Worker(service, target) for _ in range(CONNECTIONS)]
     finally:
         service.stop()
         await access_log.close()
         await clients.close()
+
+
+@contextmanager
+def running_store(*, is_cluster: bool) -> Iterator[StoreProcess]:
+    """Run a store in memory, and give this process the settings of a worker."""
+    tune_allocator()
+    gc.set_threshold(GC_THRESHOLD, 50, 100)
+    memory = Path("/dev/shm")
+    with tempfile.TemporaryDirectory(dir=memory if memory.is_dir() else None) as folder:
+        directory = Path(folder, "data")
+        store = (
+            ClusterProcess(directory) if is_cluster else StoreProcess(directory, ("--workers", "1"))
+        )
+        try:
+            store.start()
+            yield store
+            store.stop()
+        finally:
+            store.kill()
+
+
+async def measure(
+    store: StoreProcess, show: Callable[[Row], None], names: Sequence[str]
+) -> list[Row]:
+    async with joined_as_worker(store) as workers:
+        bench = Bench(workers, show, names)
+        await bench.run()
     return bench.rows
 
 
@@ -333,28 +360,16 @@ def main() -> int:
         if not options.json:
             print("  ".join(f"{name} {value}" for name, value in row.items()), flush=True)
 
-    tune_allocator()
-    gc.set_threshold(GC_THRESHOLD, 50, 100)
-    memory = Path("/dev/shm")
-    with tempfile.TemporaryDirectory(dir=memory if memory.is_dir() else None) as folder:
-        directory = Path(folder, "data")
-        store = StoreProcess(directory, ("--workers", "1"))
-        if options.cluster:
-            store = ClusterProcess(directory)
-        try:
-            store.start()
-            work = measure(store, show, options.cases, Path(folder, "access.log"))
-            if options.profile:
-                import cProfile
+    with running_store(is_cluster=options.cluster) as store:
+        work = measure(store, show, options.cases)
+        if options.profile:
+            import cProfile
 
-                profile = cProfile.Profile()
-                rows = profile.runcall(uvloop.run, work)
-                profile.dump_stats(options.profile)
-            else:
-                rows = uvloop.run(work)
-            store.stop()
-        finally:
-            store.kill()
+            profile = cProfile.Profile()
+            rows = profile.runcall(uvloop.run, work)
+            profile.dump_stats(options.profile)
+        else:
+            rows = uvloop.run(work)
     if options.json:
         print(json.dumps(rows))
     return 0
