@@ -14,6 +14,7 @@ from storage_node.drive.committer import PendingRecord
 from storage_node.formats.identity import DriveRejected
 from storage_node.formats.layout import shard_file_directory, shard_file_path
 from storage_node.formats.segment_record import RecordKind, shard_key
+from storage_node.index.trust import FLUSH_INTERVAL_SECONDS
 from storage_node.index.write_history import decode_write_history
 from storage_node.interface import (
     DriveCondition,
@@ -65,7 +66,6 @@ REQUIRED_FLUSHES = {
     "_flush_directories fsync drive/files/xx",
     "replay_segments fdatasync drive/segments/*.seg",
     "_reconcile_file fsync drive/files/xx",
-    "_enable_ordered_writes fdatasync drive/index.sqlite",
     "_enable_ordered_writes fdatasync drive/index.sqlite-wal",
 }
 """Flushes that durability depends on."""
@@ -85,12 +85,12 @@ SEPARATELY_TESTED_FLUSHES = {
     "open_index fsync drive",  # see test_index_after_power_cuts
     "begin_opening fdatasync drive/index.sqlite",  # see the test for a drive's history below
     "begin_opening fdatasync drive/index.sqlite-wal",
+    "_enable_ordered_writes fdatasync drive/index.sqlite",  # see the test for a new index below
 }
 """Required flushes that dedicated tests cover, because the random runs do not."""
 
 
 FIRST_DETECTING_SEED = {
-    "_enable_ordered_writes fdatasync drive/index.sqlite": 19,
     "_enable_ordered_writes fdatasync drive/index.sqlite-wal": 19,
     "_reconcile_file fsync drive/files/xx": 33,
 }
@@ -619,6 +619,31 @@ async def test_a_drives_history_survives_a_power_cut(tmp_path: Path, seed: int) 
     await world.open()
     assert before.items() < decode_write_history(world.node.reports()[0].history).items()
     await world.node.close()
+
+
+@pytest.mark.parametrize("skipped", ["", "_enable_ordered_writes fdatasync drive/index.sqlite"])
+async def test_a_new_index_survives_a_power_cut_only_if_it_was_flushed(
+    tmp_path: Path, skipped: str
+) -> None:
+    """An index that had to be rebuilt no longer has the drive's history."""
+    survived = []
+    for seed in range(12):
+        (tmp_path / str(seed)).mkdir()
+        world = DriveSimulation(tmp_path / str(seed), seed)
+        world.files.skipped = skipped
+        await world.open()
+        await world.put()
+        world.clock.seconds += FLUSH_INTERVAL_SECONDS
+        await world.write_back()
+        before = decode_write_history(world.node.reports()[0].history)
+        await world.kill()
+        world.files.crash()
+        world.boot += 1
+        await world.open()
+        after = decode_write_history(world.node.reports()[0].history)
+        survived.append(before.items() < after.items())
+        await world.node.close()
+    assert all(survived) == (not skipped)
 
 
 def test_file_in_a_half_created_directory_survives_a_power_cut(
