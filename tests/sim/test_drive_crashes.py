@@ -66,7 +66,6 @@ REQUIRED_FLUSHES = {
     "_flush_directories fsync drive/files/xx",
     "replay_segments fdatasync drive/segments/*.seg",
     "_reconcile_file fsync drive/files/xx",
-    "_enable_ordered_writes fdatasync drive/index.sqlite-wal",
 }
 """Flushes that durability depends on."""
 OPTIONAL_FLUSHES = {
@@ -78,6 +77,10 @@ OPTIONAL_FLUSHES = {
     "_remove_index fsync drive",  # without it the next start rejects the index again
 }
 """Flushes that only save time."""
+NEW_INDEX_FLUSHES = (
+    "_enable_ordered_writes fdatasync drive/index.sqlite",
+    "_enable_ordered_writes fdatasync drive/index.sqlite-wal",
+)
 SEPARATELY_TESTED_FLUSHES = {
     "__init__ fsync drive/files",  # see the test for a half-created directory below
     "remove_files fsync drive/files/xx",  # see the tests for power cuts after a stop below
@@ -85,13 +88,12 @@ SEPARATELY_TESTED_FLUSHES = {
     "open_index fsync drive",  # see test_index_after_power_cuts
     "begin_opening fdatasync drive/index.sqlite",  # see the test for a drive's history below
     "begin_opening fdatasync drive/index.sqlite-wal",
-    "_enable_ordered_writes fdatasync drive/index.sqlite",  # see the test for a new index below
+    *NEW_INDEX_FLUSHES,  # see the test for a new index below
 }
 """Required flushes that dedicated tests cover, because the random runs do not."""
 
 
 FIRST_DETECTING_SEED = {
-    "_enable_ordered_writes fdatasync drive/index.sqlite-wal": 19,
     "_reconcile_file fsync drive/files/xx": 33,
 }
 """The first seed that detects the omission of a rarely needed flush. Code changes can shift it."""
@@ -621,7 +623,7 @@ async def test_a_drives_history_survives_a_power_cut(tmp_path: Path, seed: int) 
     await world.node.close()
 
 
-@pytest.mark.parametrize("skipped", ["", "_enable_ordered_writes fdatasync drive/index.sqlite"])
+@pytest.mark.parametrize("skipped", ["", *NEW_INDEX_FLUSHES])
 async def test_a_new_index_survives_a_power_cut_only_if_it_was_flushed(
     tmp_path: Path, skipped: str
 ) -> None:
