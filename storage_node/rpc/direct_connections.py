@@ -61,7 +61,7 @@ class SplitCall(NamedTuple):
 
 
 def _abort_opened(rpc: RpcClient, header: Buffer, call: asyncio.Future[Reply]) -> None:
-    if call.exception() is None:
+    if not call.cancelled() and call.exception() is None:
         abort_staged_shards(rpc, opened_shards(header, call.result()))
 
 

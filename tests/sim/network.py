@@ -15,6 +15,7 @@ from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.rpc.client import Reply
 from placement.rpc.frames import RemoteError
+from storage_node.rpc.wire import NodeVerb
 from tests.sim.loop import Process, VirtualLoop
 
 log = logging.getLogger("sim.network")
@@ -152,7 +153,12 @@ class Link:
     def redial(self) -> None:
         """Do nothing, because every call connects."""
 
-    async def call(
+    def call(self, verb: int, *arguments: Any, **options: Any) -> Awaitable[Reply]:
+        """Start a request. Those that can outlive their caller get a future, as in `RpcClient`."""
+        reply = self._exchange(verb, *arguments, **options)
+        return asyncio.ensure_future(reply) if verb in (NodeVerb.OPEN, NodeVerb.ABORT) else reply
+
+    async def _exchange(
         self,
         verb: int,
         header: bytes = b"",
