@@ -262,8 +262,8 @@ HEARTBEAT_SECONDS = 1.0
 class LocalNodeReader(Protocol):
     """A client for a node on this host, which can read shards synchronously."""
 
-    def try_get_sync(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | None, ...]:
-        """Read shards synchronously. Each None in the result must be read with `get` instead."""
+    def try_get_sync(self, read: GetShardRequest) -> Buffer | None:
+        """Read a shard synchronously. On None, it must be read with `get` instead."""
         ...
 
     def forget(self, drive: DriveId, shard: ShardId) -> None:

@@ -265,11 +265,25 @@ class LocalNodeClient(NodeClient):
     def local_reader(self) -> LocalNodeReader | None:
         return self
 
-    def try_get_sync(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | None, ...]:
-        """Read shards from the page cache. Never blocks or raises. For None results, call `get`."""
+    def try_get_sync(self, read: GetShardRequest) -> Buffer | None:
+        """Read a shard from the page cache. Never blocks or raises. On None, call `get`."""
         if not (self.background or self.is_probe):
             self._notices.record_cached_read()
-        return tuple([self._try_direct_read(read) for read in reads])
+        drive = self._drives.get(read.drive)
+        if drive is None:
+            self._needs_refresh = True
+            return None
+        began = monotonic()
+        try:
+            data = drive.read(read.shard, read.offset, read.length)
+        except (FileNotFoundError, ShardMismatch):
+            return None  # deleted, compacted, damaged or offline: the node knows which
+        except _LOCAL_READ_ERRORS:
+            self._disable_direct_reads(read.drive, drive)
+            return None
+        if data is not None:
+            drive.counts.add(len(data), monotonic() - began)
+        return data
 
     def forget(self, drive: DriveId, shard: ShardId) -> None:
         """Drop the cached location and descriptor of a shard whose data failed its checksum."""
@@ -288,23 +302,6 @@ class LocalNodeClient(NodeClient):
         missed = [read for read, data in zip(reads, found, strict=True) if data is None]
         from_node = iter(await super().get(missed))
         return tuple([next(from_node) if data is None else data for data in found])
-
-    def _try_direct_read(self, read: GetShardRequest) -> Buffer | None:
-        drive = self._drives.get(read.drive)
-        if drive is None:
-            self._needs_refresh = True
-            return None
-        began = monotonic()
-        try:
-            data = drive.read(read.shard, read.offset, read.length)
-        except (FileNotFoundError, ShardMismatch):
-            return None  # deleted, compacted, damaged or offline: the node knows which
-        except _LOCAL_READ_ERRORS:
-            self._disable_direct_reads(read.drive, drive)
-            return None
-        if data is not None:
-            drive.counts.add(len(data), monotonic() - began)
-        return data
 
     async def _read_in_thread(self, read: GetShardRequest) -> Buffer | None:
         drive = self._drives.get(read.drive)

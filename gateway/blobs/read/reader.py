@@ -287,7 +287,7 @@ class _StripeFetch:
             return
         reads = self._build_requests(locations)
         if client.local_reader is not None and not self._resent:
-            got = client.local_reader.try_get_sync(reads)
+            got = map(client.local_reader.try_get_sync, reads)
             rest = []
             for location, data in zip(locations, got, strict=True):
                 if data is None:

@@ -82,8 +82,8 @@ class RemoteSmallReader:
             if node is None:
                 raise PeerUnavailable(f"node {name} is unknown")
             if (local := node.local_reader) is not None:
-                for read, data in zip(reads, local.try_get_sync(reads), strict=True):
-                    if data is not None:
+                for read in reads:
+                    if (data := local.try_get_sync(read)) is not None:
                         responses[read.shard.index] = data
             if missing := [read for read in reads if read.shard.index not in responses]:
                 requests.append((node, missing))

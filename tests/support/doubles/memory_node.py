@@ -342,6 +342,6 @@ class ReadyMemoryNode(MemoryNode):
     def forget(self, drive: DriveId, shard: ShardId) -> None:
         self.forgotten.add((drive, shard))
 
-    def try_get_sync(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | None, ...]:
-        results = [self._get(read) for read in reads]
-        return tuple(None if isinstance(result, ShardOutcome) else result for result in results)
+    def try_get_sync(self, read: GetShardRequest) -> Buffer | None:
+        result = self._get(read)
+        return None if isinstance(result, ShardOutcome) else result

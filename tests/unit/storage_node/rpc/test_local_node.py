@@ -184,7 +184,7 @@ def test_cached_data_is_read_without_a_thread(
 ) -> None:
     directory.put(shard(1), b"payload of one")
     for _ in range(2):  # first through the index, then from the cached location
-        (data,) = client.try_get_sync([whole(1)])
+        data = client.try_get_sync(whole(1))
         assert data is not None
         assert bytes(data) == b"payload of one"
 
@@ -193,12 +193,12 @@ def test_rewritten_shard_is_read_from_its_new_location_after_a_rejected_read(
     directory: DriveDirectory, client: LocalNodeClient
 ) -> None:
     directory.put(shard(1), b"payload damage")
-    client.try_get_sync([whole(1)])
+    client.try_get_sync(whole(1))
     directory.put(shard(1), b"payload of one", segment=2)
-    assert client.try_get_sync([whole(1)]) == (b"payload damage",)
+    assert client.try_get_sync(whole(1)) == b"payload damage"
     client.forget(DRIVE, shard(1))
     for _ in range(2):
-        assert client.try_get_sync([whole(1)]) == (b"payload of one",)
+        assert client.try_get_sync(whole(1)) == b"payload of one"
 
 
 def test_uncached_data_is_read_in_a_thread(
@@ -214,9 +214,9 @@ def test_uncached_data_is_read_in_a_thread(
 
     payload = os.urandom(100_000)
     directory.put(shard(1), payload)
-    assert client.try_get_sync([whole(1, len(payload))]) == (payload,)
+    assert client.try_get_sync(whole(1, len(payload))) == payload
     evict(directory.path(1))
-    if client.try_get_sync([whole(1, len(payload))]) != (None,):
+    if client.try_get_sync(whole(1, len(payload))) is not None:
         pytest.skip(MachineLimit.NO_UNCACHED_READS)
     monkeypatch.setattr(os, "preadv", note)
     assert asyncio.run(client.get([whole(1, len(payload)), whole(2)])) == (payload, OWNER)
@@ -237,8 +237,8 @@ def test_file_with_an_uncached_path_is_opened_in_a_thread(
     directory.put(shard(1), b"payload of one")
     monkeypatch.setattr(local_node, "open_if_cached", lambda _: -1, raising=False)
     monkeypatch.setattr(os, "open", note)
-    assert client.try_get_sync([whole(1)]) == (None,)
-    assert client.try_get_sync([whole(1)]) == (None,), "nor where its place is known"
+    assert client.try_get_sync(whole(1)) is None
+    assert client.try_get_sync(whole(1)) is None, "nor where its place is known"
     assert asyncio.run(client.get([whole(1)])) == (b"payload of one",)
     assert openers
     assert threading.main_thread() not in openers
@@ -292,7 +292,7 @@ async def test_readers_do_not_keep_deleted_files_open(
     monkeypatch.setattr(NodeClient, "reports", nothing_new)
     for number in (1, 2):
         directory.put(shard(number), b"payload of one", segment=number)
-        client.try_get_sync([whole(number)])
+        client.try_get_sync(whole(number))
     directory.path(1).unlink()
     assert f"{directory.path(1)} (deleted)" in open_files(directory.root)
     await client.reports()
