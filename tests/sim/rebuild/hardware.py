@@ -236,13 +236,13 @@ class MeteredLink(Link):
 
     _network: MeteredNetwork
 
-    async def call(
+    async def _exchange(
         self, verb: int, header: bytes = b"", payload: Sequence[Buffer] = (), **options: Any
     ) -> Reply:
         endpoints = self._network.endpoints
         client, server = endpoints[self._process.name], endpoints[self._address]
         await _transfer(client, server, len(header) + sum(map(len, payload)))
-        reply = await super().call(verb, header, payload, **options)
+        reply = await super()._exchange(verb, header, payload, **options)
         if len(reply.payload) > SEGMENT_SHARD_SIZE_BYTES_MAX:
             reply = Reply(reply.header, _shared_copy(reply.payload))
         await _transfer(server, client, len(reply.header) + len(reply.payload))
