@@ -87,12 +87,6 @@ PATHS = {
         FastPath("batches", "GET", "placement.runtime.stages.StageRunner.start", start_task),
         FastPath("synchronous read", "GET", _READ_SYNC),
         FastPath("synchronous decryption", "encrypted GET", _READ_SYNC),
-        FastPath(
-            "basic headers",
-            "PUT",
-            "gateway.operations.objects.put_object._BASIC_HEADERS",
-            frozenset(),
-        ),
         FastPath("predicted new key", "PUT", _NEW_KEY),
         FastPath("staging in memory", "PUT", f"{_STORE}._fits_memory"),
         FastPath("shards with the commit", "PUT", f"{_STORE}.PutAndCommitClient.accepts"),

@@ -1,8 +1,6 @@
 """PutObject, which appends to an object if it has `x-amz-write-offset-bytes`."""
 
 from collections.abc import Awaitable
-from functools import lru_cache
-from typing import Final
 
 import msgspec
 
@@ -21,7 +19,6 @@ from gateway.operations.objects.append import rules
 from gateway.operations.objects.append.operation import Append
 from gateway.operations.objects.encryption import new_encryption_key, parse_encryption_headers
 from gateway.operations.objects.headers import (
-    ObjectHeaders,
     parse_object_headers,
     parse_write_conditions,
 )
@@ -38,7 +35,7 @@ from gateway.operations.objects.object_writes import (
 )
 from gateway.operations.objects.tag_headers import parse_tagging_header
 from gateway.operations.storage_class import STORAGE_CLASS, parse_storage_class, resolve_storage
-from gateway.s3.checksums import ALGORITHM_BY_HEADER, ChecksumAlgorithm
+from gateway.s3.checksums import ChecksumAlgorithm
 from gateway.s3.errors import ErrorCode, S3Error, invalid_request
 from gateway.s3.message import S3Request, S3Response
 
@@ -48,19 +45,6 @@ OPTIMISTIC_SIZE_BYTES_MAX = 64 << 10
 Larger bodies gain little from skipping the read, and lose more if the write is repeated.
 """
 _OBJECT_SIZE_HEADER = "x-amz-object-size"
-_BASIC_HEADERS: Final = frozenset(
-    {
-        *("accept", "accept-encoding", "authorization", "connection", "content-length"),
-        *("content-md5", "content-type", "expect", "host", "user-agent"),
-        *("amz-sdk-invocation-id", "amz-sdk-request", "x-amz-content-sha256", "x-amz-date"),
-        *("x-amz-decoded-content-length", "x-amz-sdk-checksum-algorithm", "x-amz-security-token"),
-        *("x-amz-trailer", *ALGORITHM_BY_HEADER),
-    }
-)
-"""Headers that set nothing on the object except its content type.
-
-Nearly all requests have only these headers, so the decoder can skip looking for the others.
-"""
 
 
 def decode_put_object(request: S3Request) -> PutObjectInput:
@@ -70,11 +54,6 @@ def decode_put_object(request: S3Request) -> PutObjectInput:
     check_object_size(payload)
     principal = get_principal(request)
     cause = build_event_cause(request, CREATED_EVENT)
-    if not request.query and request.headers.keys() <= _BASIC_HEADERS:
-        headers = _basic_object_headers(request.headers.get("content-type", ""))
-        return PutObjectInput(
-            request.bucket, request.key, principal, cause, payload, headers, None, (), UNLOCKED
-        )
     names_class = STORAGE_CLASS in request.headers
     return PutObjectInput(
         request.bucket,
@@ -90,12 +69,6 @@ def decode_put_object(request: S3Request) -> PutObjectInput:
         encryption=parse_encryption_headers(request),
         storage_class=parse_storage_class(request.headers) if names_class else None,
     )
-
-
-@lru_cache(maxsize=256)
-def _basic_object_headers(content_type: str) -> ObjectHeaders:
-    """Return the headers to store for an object whose request sets only a content type."""
-    return parse_object_headers({"content-type": content_type} if content_type else {})
 
 
 async def put_object(context: Context, put: PutObjectInput) -> S3Response:
