@@ -29,11 +29,12 @@ def _find_mismatches(owner: Any, original: Any, replacement: Any) -> Iterator[st
     """Yield the reasons why a function cannot stand in for the one that it replaces."""
     if not (inspect.isfunction(original) and inspect.isfunction(replacement)):
         return
-    required = [p for p in inspect.signature(original).parameters.values() if p.default is p.empty]
+    parameters = inspect.signature(original).parameters.values()
+    required = [p for p in parameters if p.default is p.empty]
     try:
         inspect.signature(replacement).bind_partial(
             *(p for p in required if p.kind <= p.POSITIONAL_OR_KEYWORD),
-            **{p.name: p for p in required if p.kind is p.KEYWORD_ONLY},
+            **{p.name: p for p in parameters if p.kind is p.KEYWORD_ONLY},
         )
     except TypeError as error:
         yield str(error)

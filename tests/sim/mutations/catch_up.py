@@ -40,7 +40,7 @@ def any_position_is_trusted(world):
 
 @mutation("a position counts only in the opening in which it was reached", "fair")
 def only_the_latest_position_is_compared(world):
-    rules.history_has_commit = lambda ends, opening, position: position <= max(ends.values())
+    rules.history_has_commit = lambda ends, opening, position, **_: position <= max(ends.values())
 
 
 @mutation("a reopened drive is checked for the blobs since the checkpoint", "fair")

@@ -377,8 +377,10 @@ def ages_by_the_wall_clock(world: World) -> None:
 
     begin = GarbageCollector.__init__
 
-    def begun(self: Any, metastore: Any, objects: Any, nodes: Any, clock: Any, *more: Any) -> None:
-        begin(self, metastore, objects, nodes, Wall(clock), *more)
+    def begun(
+        self: Any, metastore: Any, objects: Any, nodes: Any, clock: Any, *more: Any, **options: Any
+    ) -> None:
+        begin(self, metastore, objects, nodes, Wall(clock), *more, **options)
 
     GarbageCollector.__init__ = begun
 

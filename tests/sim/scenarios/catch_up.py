@@ -310,14 +310,14 @@ async def machine_restarts_during_a_long_scan(context: ScenarioContext) -> None:
     """The scan goes on from its last checkpoint, under a new leader, and needs no second round."""
     objects, world = 60, context.world
     await _fill(context, objects)
-    locate = scan_job.locate_blobs
+    locate = scan_job.check_placement
 
     async def locate_slowly(*arguments):
         await context.sleep(3.0)
         return await locate(*arguments)
 
     with (
-        mock.patch.multiple(scan_job, locate_blobs=locate_slowly, BLOBS_PER_SECOND=0.1),
+        mock.patch.multiple(scan_job, check_placement=locate_slowly, BLOBS_PER_SECOND=0.1),
         mock.patch.multiple(shard_scan, PAGE_RECORDS=4, BLOBS_PER_NODE=1),
     ):
         await hold_deletion(context.operator)
@@ -325,6 +325,7 @@ async def machine_restarts_during_a_long_scan(context: ScenarioContext) -> None:
         await _replace_keeper(context)
         first = context.repair_of(0).scan.progress
         await context.wait_until("most blobs are scanned", lambda: first.walked >= 40, 120.0)
+        assert first.walked < objects, "the scan was not slowed down"
         world.nodes[HOST].kill(power=False)
         await _put(context, "new", NEW_OBJECTS)
         await _replace_keeper(context)

@@ -46,7 +46,7 @@ async def an_object_is_replaced_under_a_slow_reader(context: ScenarioContext) ->
     collector, passes = jobs.duties.garbage, jobs.duties.garbage._pass
     await context.wait_until("the collector has run", lambda: collector._pass > passes)
     await context.sleep(2.0)
-    reading = context.start(context.read_long(slow, pace=4.0))
+    reading = context.start(context.read_long(slow, pace=5.0))
     await context.sleep(0.5)
     await quick.send("DELETE", f"/pots/{LONG_KEY}")
     await context.sleep(2.0)
