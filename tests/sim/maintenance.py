@@ -184,7 +184,12 @@ class _Operator:
         gateway = self._world.gateways[0]
         assert gateway.clients is not None
         health = assess_health(await gateway.process.start(observe(gateway.clients)))
-        return None if health.state is State.OK else str(health.problems)
+        if health.state is not State.OK:
+            return str(health.problems)
+        for machine in self._machines:
+            if not (answer := await self._ask(machine)).ok:
+                return f"{machine} may not stop, because {answer.reason}"
+        return None
 
     async def _keep_working(self) -> None:
         while True:
