@@ -1,6 +1,7 @@
 """Clients, admin commands and background load for tests of a `LocalCluster`."""
 
 import asyncio
+import dataclasses
 import hashlib
 import itertools
 import json
@@ -21,8 +22,10 @@ from ops.admin.object_locate import LocatedBlob, ShardLocator
 from ops.cli.admin.main import admin as admin_commands
 from ops.store.clients import Clients as ClusterClients
 from ops.store.cluster_settings import cluster_settings
+from ops.store.map_store import MapStore
 from ops.store.session import cluster_session
 from placement.cluster_map import ClusterMap
+from placement.ids import Epoch
 from tests.support.aws_session import SESSION
 from tests.support.local_cluster import ClusterFailed, LocalCluster
 from tests.support.waiting import eventually
@@ -175,6 +178,13 @@ def is_responding(url: str) -> bool:
         return fetch(url)[0] == 200
     except OSError:
         return False
+
+
+async def reopen_upgrade(clients: ClusterClients) -> None:
+    """Give a new cluster the format of one that an earlier release created."""
+    await MapStore(clients.metastore).change(
+        lambda now: dataclasses.replace(now, epoch=Epoch(now.epoch + 1), stored_format=0)
+    )
 
 
 async def run_as_member(cluster: LocalCluster, work: Callable[[ClusterClients], Awaitable[T]]) -> T:

@@ -1,5 +1,6 @@
 """The commands for bucket history, against a running store."""
 
+import asyncio
 import itertools
 import json
 import shlex
@@ -11,7 +12,7 @@ import pytest
 
 from ops.cli.admin.client import AdminRequestError, call
 from tests.functional.conftest import error_of
-from tests.support.cluster_clients import admin
+from tests.support.cluster_clients import admin, reopen_upgrade, run_as_member
 from tests.support.cluster_clients import client_of as cluster_client
 from tests.support.iam_clients import User, client_of, policy
 from tests.support.local_cluster import OSTRAKA, ClusterFailed, LocalCluster
@@ -346,6 +347,7 @@ def test_a_cluster_rewinds_once_every_process_supports_history(tmp_path):
     try:
         s3 = cluster_client(cluster.start())
         s3.create_bucket(Bucket="first")
+        asyncio.run(run_as_member(cluster, reopen_upgrade))
         node, keeper = cluster.members["node2"], cluster.members["keeper"]
         node.stop()
         assert "offline, so it is unknown" in refusal()

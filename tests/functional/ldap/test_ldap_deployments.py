@@ -60,7 +60,12 @@ def test_the_last_release_rejects_the_keys_and_sessions_of_directory_users(
     directory: LdapServer, tmp_path: Path
 ) -> None:
     release = extract_release("3b6c4af5", tmp_path / "release")
-    with served(tmp_path / "store", SMALL) as store:
+    old = StoreProcess(tmp_path / "store", SMALL, {"PYTHONPATH": str(release)}, tmp_path)
+    try:
+        old.start().stop()  # it could not open a store that was created in the newest format
+    finally:
+        old.kill()
+    with served(old.directory, SMALL) as store:
         store.admin(*set_arguments(directory.settings, directory.certificate))
         store.admin("ldap", "attach", "readwrite", "--user", directory.add_user("bob"))
         credentials = (create_key(store, "bob"), sign_in(store.endpoint, "bob"), store.credentials)

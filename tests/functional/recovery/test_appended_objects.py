@@ -1,7 +1,6 @@
 """Appended objects through repair, rebuilds, history, transitions, replication and imports."""
 
 import asyncio
-import dataclasses
 import shutil
 import sys
 from pathlib import Path
@@ -10,15 +9,13 @@ import pytest
 from botocore.exceptions import ClientError
 
 from ops.config.environment import CANARY_SECONDS, SNAPSHOT_SECONDS
-from ops.store.map_store import MapStore
-from placement.ids import Epoch
 from tests.functional.bucket_history.generator.stores import FAST_KEEPER, SHORT_DAYS, leftovers
 from tests.functional.bucket_history.test_history_recovery import await_repair, lose_drives, rebuild
 from tests.functional.drive_checks import locate
 from tests.functional.importing.import_command import ImportCommand
 from tests.support import replicated_buckets
 from tests.support.appended_logs import Log
-from tests.support.cluster_clients import client_of, run_as_member
+from tests.support.cluster_clients import client_of, reopen_upgrade, run_as_member
 from tests.support.local_cluster import OSTRAKA
 from tests.support.mounted_stores import new_store
 from tests.support.small_cluster import small_cluster
@@ -199,12 +196,6 @@ def test_a_cluster_refuses_appends_until_every_process_supports_them(tmp_path: P
         except ClientError as error:
             assert "online and upgraded" in str(error)  # noqa: PT017
             return False
-
-    async def reopen_upgrade(clients):
-        """Give the new cluster the format of one that an earlier release created."""
-        await MapStore(clients.metastore).change(
-            lambda now: dataclasses.replace(now, epoch=Epoch(now.epoch + 1), stored_format=0)
-        )
 
     constants = {"ops.processes.append_enabler.RETRY_SECONDS": 0.2}
     with small_cluster(tmp_path, bucket="logs", constants=constants) as cluster:
