@@ -39,7 +39,7 @@ class LocalSmallReader:
                 if len(sources) == k:
                     break
             elif k > 1:
-                return None  # any copy will do, but parity would have to be decoded
+                return None  # parity would have to be decoded
         else:
             return None
         length = CHECKSUM_SIZE_BYTES + -(-size // k)

@@ -18,10 +18,7 @@ from gateway.operations.acl_grants import default_ownership, new_object_ownershi
 from gateway.operations.objects.append import rules
 from gateway.operations.objects.append.operation import Append
 from gateway.operations.objects.encryption import new_encryption_key, parse_encryption_headers
-from gateway.operations.objects.headers import (
-    parse_object_headers,
-    parse_write_conditions,
-)
+from gateway.operations.objects.headers import parse_object_headers, parse_write_conditions
 from gateway.operations.objects.lock_headers import parse_lock_headers, require_checksum_if_locked
 from gateway.operations.objects.object_writes import (
     CREATED_EVENT,
