@@ -53,7 +53,7 @@ async def test_sequential_reads_open_their_file_once(tmp_path):
 
 
 async def test_a_random_read_closes_its_own_descriptor_in_the_same_call(tmp_path):
-    reads, closed_later = Reads(tmp_path / "shard"), []
+    reads, closed_later = Reads(tmp_path / "shard"), list[int]()
     reads.cache._close = closed_later.append
     assert [await reads.start(reads.read, is_sequential=False) for _ in range(3)] == [b"old"] * 3
     assert (reads.files.opened, reads.files.closed, closed_later) == (3, 2, [])
