@@ -187,8 +187,8 @@ class _Operator:
         if health.state is not State.OK:
             return str(health.problems)
         for machine in self._machines:
-            if not (answer := await self._ask(machine)).ok:
-                return f"{machine} may not stop, because {answer.reason}"
+            if not (result := await self._ask(machine)).ok:
+                return f"{machine} may not stop, because {result.reason}"
         return None
 
     async def _keep_working(self) -> None:
