@@ -22,7 +22,14 @@ import uvloop
 
 from tests.bench import _watch as watch
 from tests.bench.__main__ import table
-from tests.bench.gateway_requests import CONNECTIONS, Row, Worker, joined_as_worker, running_store
+from tests.bench.gateway_requests import (
+    CONNECTIONS,
+    Row,
+    Worker,
+    joined_as_worker,
+    running_store,
+    send_all,
+)
 from tests.support.store_process import StoreProcess
 
 BODY = os.urandom(1024)
@@ -102,16 +109,6 @@ PATHS = {
         ),
     ),
 }
-
-
-async def send_all(workers: Sequence[Worker], requests: Sequence[bytes]) -> None:
-    left = iter(requests)
-
-    async def send(worker: Worker) -> None:
-        for request in left:
-            await worker.send(request)
-
-    await asyncio.gather(*map(send, workers))
 
 
 def build_requests(worker: Worker, path: FastPath) -> list[bytes]:

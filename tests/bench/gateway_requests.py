@@ -173,6 +173,17 @@ class Worker:
         return transport.sent_bytes
 
 
+async def send_all(workers: Sequence[Worker], requests: Sequence[bytes]) -> None:
+    """Send each request once, over whichever connection is free."""
+    left = iter(requests)
+
+    async def send(worker: Worker) -> None:
+        for request in left:
+            await worker.send(request)
+
+    await asyncio.gather(*map(send, workers))
+
+
 class Bench:
     """The cases, against one worker."""
 
@@ -191,16 +202,10 @@ class Bench:
         """Send all requests in each round, over some connections; report the cheapest round."""
         if self._names and name not in self._names:
             return
-
-        async def share(number: int) -> None:
-            send = self._workers[number].send
-            for request in requests[number::connections]:
-                await send(request)
-
         best = wall = float("inf")
         for _ in range(rounds):
             begun, cpu = time.perf_counter(), time.process_time()
-            await asyncio.gather(*(share(number) for number in range(connections)))
+            await send_all(self._workers[:connections], requests)
             best = min(best, (time.process_time() - cpu) / len(requests))
             wall = min(wall, (time.perf_counter() - begun) / len(requests))
         row = {
