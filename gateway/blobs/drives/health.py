@@ -8,6 +8,7 @@ A process that reads nothing stops polling until a node reports trouble or misse
 """
 
 import asyncio
+import logging
 import math
 from collections.abc import Callable, Mapping, Sequence
 
@@ -39,6 +40,8 @@ AVOID_SLOW_DRIVE_SECONDS = 5.0
 """How long reads avoid a drive after a slow response."""
 
 _WRITABLE_DRIVE_CONDITIONS = (DriveCondition.UP, DriveCondition.RECOVERING)
+
+log = logging.getLogger("ostraka.topology")
 
 
 class DriveHealth:
@@ -84,6 +87,7 @@ class DriveHealth:
         """The failed, unreadable or slow drives that reads should avoid, by number in the map."""
         self._steady_since = math.inf
         self._polled_at = -math.inf
+        self._stalled_nodes: set[str] = set()
         self._node_watches = NodeHealthWatches(nodes, clock)
         self._tasks: list[asyncio.Task[object]] = []
 
@@ -255,9 +259,16 @@ class DriveHealth:
         try:
             async with asyncio.timeout(POLL_TIMEOUT_SECONDS - waited):
                 reports = await node.reports()
-        except (PeerUnavailable, TimeoutError):
+        except (PeerUnavailable, TimeoutError) as error:
+            # A short stall leaves no other trace, because the connection and the lease survive it.
+            if isinstance(error, TimeoutError) and name not in self._stalled_nodes:
+                self._stalled_nodes.add(name)
+                log.warning("node %s does not respond, so its drives get no writes", name)
             self.record_unreachable(name)
             return ()
+        if name in self._stalled_nodes:
+            self._stalled_nodes.remove(name)
+            log.info("node %s responds again", name)
         for report in reports:
             if self._is_drive_on_another_node(name, report.drive):
                 continue

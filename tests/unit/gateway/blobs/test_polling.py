@@ -221,3 +221,22 @@ async def test_a_node_that_lost_its_lease_is_offline_only_if_it_does_not_respond
     cluster.last.down = True
     await cluster.topology.health.poll_due_nodes()
     assert cluster.topology.offline == {DRIVES[-1]}
+
+
+async def test_each_stall_of_a_node_is_logged_once(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = await create_cluster()
+    health = cluster.topology.health
+    caplog.set_level("INFO")
+    for stalls in (1, 2):
+        with monkeypatch.context() as patch:
+            patch.setattr("gateway.blobs.drives.health.POLL_TIMEOUT_SECONDS", 0.01)
+            patch.setattr(cluster.last, "reports", asyncio.Event().wait)
+            await health.poll(["n49"])
+            await health.poll(["n49"])
+        assert caplog.text.count("node n49 does not respond") == stalls
+        await health.poll(["n49"])
+        await health.poll(["n49"])
+        assert caplog.text.count("node n49 responds again") == stalls
+        assert health.writable == ALL_SLOTS
