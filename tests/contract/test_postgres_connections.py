@@ -1,9 +1,9 @@
-"""Connections to a real PostgreSQL: TLS and the forms of the URL."""
+"""Connections to a real PostgreSQL: TLS, the forms of the URL, and the search for the primary."""
 
 import asyncio
 import shutil
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import AsyncExitStack, closing
 from pathlib import Path
 from urllib.parse import quote
 
@@ -11,6 +11,7 @@ import pytest
 
 from ops.config.database import DatabaseOptions
 from placement.errors import MetastoreUnavailable
+from placement.metastore.postgres import connections
 from placement.metastore.postgres.server import PostgresDatabase
 from tests.support.doubles.certificates import certificate_for_loopback
 from tests.support.postgres_process import USER, PostgresCluster, require_postgres
@@ -88,3 +89,31 @@ def test_the_systems_cas_can_verify_the_server(
 
 def test_the_host_can_be_the_directory_of_a_socket(cluster: PostgresCluster) -> None:
     assert connect(cluster, host=quote(str(cluster.folder), safe="")) == "plain"
+
+
+async def test_readers_keep_their_connections_until_another_primary_appears(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    require_postgres()
+    monkeypatch.setattr(connections, "_RECONNECT_SECONDS_MIN", 0)
+    monkeypatch.setattr(connections, "_NEWER_PRIMARY_WAIT_SECONDS", 30)
+
+    async def list_sessions(database: PostgresDatabase) -> set[tuple[int, int]]:
+        async with AsyncExitStack() as stack:
+            held = [await stack.enter_async_context(database.connection()) for _ in range(4)]
+            return {(one.server[1], one.raw.get_server_pid()) for one in held}
+
+    with PostgresCluster(standby=True) as pair:
+        (password_file := pair.folder / "password").write_text(pair.password)
+        url = pair.url("postgres", with_password=False)
+        address = DatabaseOptions(metadata=url, metadata_password_file=password_file).address()
+        assert address is not None
+        assert pair.standby is not None
+        with closing(PostgresDatabase(address)) as database:
+            before = await list_sessions(database)
+            database.reconnect()
+            assert len(await list_sessions(database) - before) == 1
+
+            pair.standby.promote()
+            database.reconnect()
+            assert {port for port, _ in await list_sessions(database)} == {pair.standby.port}

@@ -107,6 +107,7 @@ class ConnectionPool:
         self._current: set[Connection] = set()
         """The connections opened since the pool was last reset. Only these may be reused."""
         self._reset_at = -math.inf
+        self._must_find_primary = False
         self._is_closed = False
 
     @asynccontextmanager
@@ -125,8 +126,7 @@ class ConnectionPool:
                 if is_reusable and connection in self._current:
                     self._idle.append(connection)
                 else:
-                    self._current.discard(connection)
-                    connection.close()
+                    self._discard(connection)
 
     async def fetch(
         self,
@@ -141,6 +141,12 @@ class ConnectionPool:
         """Drop the connections and find the primary server again, unless that was just done."""
         if asyncio.get_running_loop().time() - self._reset_at >= _RECONNECT_SECONDS_MIN:
             self.reset()
+
+    def check_primary(self) -> None:
+        """Like `reconnect`, but replace only one connection unless the primary has changed."""
+        now = asyncio.get_running_loop().time()
+        if now - self._reset_at >= _RECONNECT_SECONDS_MIN:
+            self._reset_at, self._must_find_primary = now, True
 
     def close(self) -> None:
         self._is_closed = True
@@ -157,7 +163,12 @@ class ConnectionPool:
             self._idle.pop().close()
 
     async def _acquire(self) -> Connection:
-        while self._idle:
+        must_find_primary, self._must_find_primary = self._must_find_primary, False
+        if must_find_primary:
+            self._primary = None
+            if self._idle:
+                self._discard(self._idle.pop(0))
+        while self._idle and not must_find_primary:
             connection = self._idle.pop()
             if not connection.raw.is_closed():
                 return connection
@@ -169,9 +180,16 @@ class ConnectionPool:
         if self._is_closed:
             connection.close()
         self._require_open()
+        found = connection.server, connection.timeline
+        if must_find_primary and any((one.server, one.timeline) != found for one in self._current):
+            self.reset()
         self._primary = connection.server
         self._current.add(connection)
         return connection
+
+    def _discard(self, connection: Connection) -> None:
+        self._current.discard(connection)
+        connection.close()
 
     def _require_open(self) -> None:
         if self._is_closed:

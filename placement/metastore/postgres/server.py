@@ -166,7 +166,9 @@ class PostgresDatabase:
         await self._pool.fetch(_PRUNE_LOG, (kept_seconds,))
 
     def reconnect(self) -> None:
-        self._pool.reconnect()
+        # All readers ask for this while commits are slow, and their logins would slow them further.
+        self._pool.check_primary()
+        # The writer checks the settings on one session and commits on another, so it renews all.
         self._writer_pool.reconnect()
 
     def disconnect(self) -> None:
@@ -180,7 +182,7 @@ class PostgresDatabase:
         )
         snapshots = [decode_snapshot(row) for row in rows]
         if len({snapshot.head.position for snapshot in snapshots}) > 1:
-            raise MetastoreUnavailable("another metadata writer is active")
+            raise MetastoreUnavailable("the metadata changed between the parts of a read")
         found = [kv for snapshot in snapshots for kv in snapshot.found]
         return rows[0], snapshots[0]._replace(found=found)
 
