@@ -16,6 +16,7 @@ from urllib.parse import SplitResult, urlsplit
 
 import httptools
 
+from gateway.http_client.proxies import Proxy, parse_proxy_settings
 from gateway.s3.headers import is_header_name, is_header_value
 from placement.buffer import Buffer
 from placement.runtime.system_calls import unacknowledged_bytes
@@ -84,6 +85,11 @@ class Request(NamedTuple):
         origin = Origin.from_url(url)._replace(host=parts.hostname.encode("idna").decode())
         headers = {"Host": origin.authority, "User-Agent": USER_AGENT, **headers}
         return cls(method, origin, target, headers, body)
+
+    def for_proxy(self, proxy: Proxy) -> "Request":
+        """Return the form in which a proxy forwards a plain HTTP request."""
+        target = f"http://{self.origin.authority}{self.target}"
+        return self._replace(target=target, headers={**self.headers, **proxy.headers})
 
     def encode(self) -> bytes:
         """Serialize the request. Raise ValueError if a header is invalid."""
@@ -237,6 +243,17 @@ class Connection(asyncio.Protocol):
                         f"no data was transferred for {stall_seconds:.0f} s"
                     ) from None
 
+    async def start_tls(self, tls: ssl.SSLContext, host: str) -> "Connection":
+        """Return a connection that uses TLS over this one, and replaces it."""
+        loop, secure = asyncio.get_running_loop(), Connection()
+        self._transport.set_write_buffer_limits()
+        secure._transport = self._transport  # data may arrive before `start_tls` returns
+        transport = await loop.start_tls(self._transport, secure, tls, server_hostname=host)
+        if transport is None or transport.is_closing():
+            raise ConnectionError("the server closed the connection after the TLS handshake")
+        secure.connection_made(transport)
+        return secure
+
     def set_reading(self, is_reading: bool) -> None:
         """Pause or resume reading, so that a slow consumer slows down the server."""
         if self.is_open and is_reading != self._is_reading:
@@ -380,7 +397,11 @@ def is_loopback_http(url: SplitResult) -> bool:
 
 
 async def connect(
-    origin: Origin, pinned_certificate: str = "", *, tls: ssl.SSLContext | None = None
+    origin: Origin,
+    pinned_certificate: str = "",
+    *,
+    tls: ssl.SSLContext | None = None,
+    proxy: Proxy | None = None,
 ) -> Connection:
     """Open a connection, or raise one of REQUEST_ERRORS.
 
@@ -393,9 +414,35 @@ async def connect(
     elif tls is None:  # Loading the CA certificates blocks.
         files = TlsFiles(pinned_certificate)
         tls = await asyncio.to_thread(client_context, files, pinned=bool(pinned_certificate))
+    if proxy is not None:
+        return await _connect_through(proxy, origin, tls)
     loop = asyncio.get_running_loop()
     _, connection = await loop.create_connection(Connection, origin.host, origin.port, ssl=tls)
     return connection
+
+
+async def _connect_through(proxy: Proxy, origin: Origin, tls: ssl.SSLContext | None) -> Connection:
+    """Connect to a proxy. With `tls`, open a tunnel, so that the proxy sees only the origin."""
+    address = Origin("http", proxy.host, proxy.port)
+    try:
+        connection = await connect(address)
+    except OSError as error:
+        raise ConnectionError(f"the proxy {address.authority} is unreachable: {error}") from error
+    if tls is None:
+        return connection
+    try:
+        target = f"{origin.authority.removesuffix(f':{origin.port}')}:{origin.port}"
+        headers = {"Host": target, "User-Agent": USER_AGENT, **proxy.headers}
+        request, response = Request("CONNECT", address, target, headers), Response(is_head=True)
+        await connection.begin(request.encode(), response, expects_continue=False)
+        if response.status >= 300 or not connection.is_open:
+            raise ConnectionError(
+                f"the proxy {address.authority} did not connect to {target}: status {response.status}"
+            )
+        return await connection.start_tls(tls, origin.host)
+    except BaseException:
+        connection.close()
+        raise
 
 
 class HttpClient:
@@ -404,6 +451,9 @@ class HttpClient:
     A request is sent again if the server had closed the idle connection, so it must be safe to
     repeat. `timeout_seconds` limits each wait for data, not the whole request. It also limits
     connecting, unless `connect_seconds` does. `connect` explains the options for TLS.
+
+    Requests use the environment's proxy, if that is enabled. Set `is_direct` for requests to the
+    store's own processes.
     """
 
     def __init__(
@@ -414,7 +464,9 @@ class HttpClient:
         connect_seconds: float | None = None,
         pinned_certificate: str = "",
         tls: ssl.SSLContext | None = None,
+        is_direct: bool = False,
     ) -> None:
+        self._proxies = parse_proxy_settings({} if is_direct else os.environ)
         self._timeout_seconds = timeout_seconds
         self._body_size_bytes_max = body_size_bytes_max
         self._connect_seconds = connect_seconds or timeout_seconds
@@ -441,10 +493,13 @@ class HttpClient:
 
         For a streamed body, provide it once the body may be sent. Raises one of REQUEST_ERRORS.
         """
+        proxy = self._proxies.proxy_for(*request.origin)
+        if proxy is not None and request.origin.scheme == "http":
+            request = request.for_proxy(proxy)
         data, origin = request.encode(), request.origin
         idle = self._pool.take_idle(origin)
         while True:
-            connection = idle or await self._connect(origin)
+            connection = idle or await self._connect(origin, proxy)
             connection.stall_seconds = self._timeout_seconds
             response = new_response(connection) if new_response else self._new_response(request)
             try:
@@ -469,9 +524,10 @@ class HttpClient:
         is_head = request.method == "HEAD"
         return Response(body_size_bytes_max=self._body_size_bytes_max, is_head=is_head)
 
-    async def _connect(self, origin: Origin) -> Connection:
+    async def _connect(self, origin: Origin, proxy: Proxy | None) -> Connection:
         try:
             async with asyncio.timeout(self._connect_seconds):
-                return await connect(origin, self._pinned_certificate, tls=self._tls)
+                return await connect(origin, self._pinned_certificate, tls=self._tls, proxy=proxy)
         except TimeoutError:
-            raise TimeoutError(f"connecting to {origin.authority} timed out") from None
+            route = "" if proxy is None else f" through the proxy {proxy.host}"
+            raise TimeoutError(f"connecting to {origin.authority}{route} timed out") from None

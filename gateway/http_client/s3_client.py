@@ -76,6 +76,7 @@ class S3Client:
         tls: ssl.SSLContext | None = None,
         stall_seconds: float = STALL_TIMEOUT_SECONDS,
         response_size_bytes_max: int = RESPONSE_SIZE_BYTES_MAX,
+        is_direct: bool = False,
     ) -> None:
         """Create a client that accepts successful responses up to `response_size_bytes_max`.
 
@@ -90,6 +91,7 @@ class S3Client:
             connect_seconds=CONNECT_TIMEOUT_SECONDS,
             pinned_certificate=pinned_certificate,
             tls=tls,
+            is_direct=is_direct,
         )
 
     async def request(

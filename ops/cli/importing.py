@@ -248,7 +248,9 @@ def _find_destination(directory: Path | None, endpoint: str, ca_file: Path | Non
         raise ConfigError("name the running store to copy to, with --dir DIR or --endpoint URL")
     keys = address.credentials
     credentials = SigningCredentials(keys.access_key, str(keys.secret_key), address.region)
-    return Endpoint(address.s3_url, credentials, address.tls_cert, bool(address.tls_cert))
+    return Endpoint(
+        address.s3_url, credentials, address.tls_cert, bool(address.tls_cert), is_direct=True
+    )
 
 
 def _checked_ca_file(file: Path | None) -> str:

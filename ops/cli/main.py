@@ -18,7 +18,7 @@ from ops.cli.usage.invocation import parse_invocation
 from ops.cli.usage.simple_values import convert_simple_values
 from ops.cli.usage.tree import Command, describe_command
 from ops.config.credentials import credentials_for_store
-from ops.config.environment import CLUSTER_KEY_FILE
+from ops.config.environment import CLUSTER_KEY_FILE, USE_PROXY
 from ops.config.errors import ConfigError
 from ops.config.initial_buckets import BucketOption, parse_initial_buckets
 from ops.config.log_options import LogOptions
@@ -75,6 +75,11 @@ def ostraka(
     ] = False,
 ) -> None:
     """An S3-compatible object store with erasure coding."""
+    if USE_PROXY in os.environ:
+        from gateway.http_client.proxies import parse_proxy_settings
+
+        with convert_errors(ValueError, to=ConfigError):
+            parse_proxy_settings(os.environ)
 
 
 @with_option_groups

@@ -194,7 +194,7 @@ class OidcSignInFlow:
         headers: Mapping[str, str] | None = None,
     ) -> dict[str, Any]:
         try:
-            status, body = await http_request(url, form, headers or {})
+            status, body = await http_request(url, form, headers or {}, is_direct=False)
         except REQUEST_ERRORS as error:
             log.warning("cannot reach %s: %s: %s", url, type(error).__name__, error)
             raise ConsoleError(
@@ -264,10 +264,13 @@ async def http_request(
     headers: Mapping[str, str],
     pinned_certificate: str = "",
     timeout_seconds: float = 0.0,
+    *,
+    is_direct: bool = True,
 ) -> tuple[int, bytes]:
     """POST a form, or GET if `form` is None, and return the response's status and body.
 
-    Redirects are not followed. Raises one of REQUEST_ERRORS.
+    Unset `is_direct` for a server other than the store, which may need a proxy. Redirects are not
+    followed. Raises one of REQUEST_ERRORS.
     """
     headers = {"Accept": "application/json", "Connection": "close", **headers}
     if form is not None:
@@ -276,7 +279,10 @@ async def http_request(
     if pinned_certificate:
         tls = await asyncio.to_thread(client_context, TlsFiles(pinned_certificate), pinned=True)
     client = HttpClient(
-        timeout_seconds=timeout_seconds, body_size_bytes_max=RESPONSE_SIZE_BYTES_MAX, tls=tls
+        timeout_seconds=timeout_seconds,
+        body_size_bytes_max=RESPONSE_SIZE_BYTES_MAX,
+        tls=tls,
+        is_direct=is_direct,
     )
     method, body = ("GET", b"") if form is None else ("POST", urlencode(form).encode())
     with contextlib.closing(client):

@@ -145,6 +145,7 @@ class StoreClient:
             self.clock,
             pinned_certificate=self._endpoints.pinned_certificate,
             response_size_bytes_max=RESPONSE_SIZE_BYTES_MAX,
+            is_direct=True,
         )
 
     async def get(

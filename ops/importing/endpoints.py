@@ -31,6 +31,7 @@ class Endpoint:
     is_pinned: bool = False
     read_keys: Callable[[], Keys] | None = None
     is_requester_paying: bool = False
+    is_direct: bool = False  # the store on this machine, which no proxy is used for
 
     def in_region(self, region: str) -> "Endpoint":
         """Return the endpoint of another region. The host is never taken from a response."""

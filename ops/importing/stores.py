@@ -147,6 +147,7 @@ def s3_client_for(endpoint: Endpoint) -> S3Client:
         SystemClock(),
         tls=tls,
         response_size_bytes_max=_RESPONSE_SIZE_BYTES_MAX,
+        is_direct=endpoint.is_direct,
     )
 
 

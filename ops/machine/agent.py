@@ -586,7 +586,7 @@ async def _is_ready_at(settings: MachineSettings, host: str) -> bool:
     url = f"{'https' if certificate else 'http'}://{format_address(host, settings.admin_port)}"
     try:
         tls = client_context(TlsFiles(str(certificate)), pinned=True) if certificate else None
-        client = HttpClient(timeout_seconds=2.0, body_size_bytes_max=4096, tls=tls)
+        client = HttpClient(timeout_seconds=2.0, body_size_bytes_max=4096, tls=tls, is_direct=True)
         with contextlib.closing(client):
             return (await client.request("GET", f"{url}/health/ready", {})).status == 200
     except REQUEST_ERRORS:

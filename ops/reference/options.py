@@ -30,6 +30,7 @@ from ops.config.environment import (
     SOURCE_SECRET_KEY_FILE,
     SOURCE_SESSION_TOKEN,
     SOURCE_SESSION_TOKEN_FILE,
+    USE_PROXY,
 )
 
 
@@ -60,6 +61,8 @@ def describe_environment_variables() -> dict[str, str]:
         "31622400; default: 86400, or one day). Changes are copied twice a minute.",
         CANARY_SECONDS: "Seconds between the canary's test requests (0.1 to 3600; default: 5)."
         " 0 turns the canary off.",
+        USE_PROXY: "With `true`, requests to other servers use the proxy in `HTTPS_PROXY` or"
+        " `HTTP_PROXY`, except for the hosts in `NO_PROXY`.",
         HUNG_SECONDS: "Seconds after which a supervisor restarts a hung process (5 to"
         " 3600; default 30). Storage processes and nodes get twice as long.",
         NODE_PROCESSES: "Number of processes among which `serve`, `up` and `node` divide a machine's"
