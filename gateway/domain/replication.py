@@ -6,7 +6,7 @@ file elements", "Getting replication status information".
 
 import re
 from collections.abc import Iterable
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from hashlib import sha256
 from typing import Final, NamedTuple
 
@@ -28,6 +28,10 @@ REPLICA_HEADER: Final = "x-ostraka-replica"
 A write with this header creates the version only if it does not exist yet. Other stores ignore the
 header.
 """
+CHANGED_HEADER: Final = "x-ostraka-changed"
+"""The header with the time of a replicated change of an attribute, in Unix milliseconds, or 0."""
+DESTINATION_HEADER: Final = "x-ostraka-destination"
+"""The header with which HeadBucket is asked for, and returns, a bucket's id and versioning."""
 REMOTE_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_-]{1,80}")
 DESTINATIONS_MAX: Final = 10
 """Maximum number of destinations per bucket. One transaction queues a version for all of them."""
@@ -83,6 +87,11 @@ class Replication(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
         return {destination_id(name): name for name in {rule.destination for rule in self.rules}}
 
     @property
+    def enabled_destinations(self) -> dict[bytes, str]:
+        names = {rule.destination for rule in self.rules if rule.is_enabled}
+        return {destination_id(name): name for name in sorted(names)}
+
+    @property
     def legacy_destination(self) -> str:
         """The destination for data from single-destination releases, or "" if it is unknown."""
         names = {rule.destination for rule in self.rules}
@@ -103,6 +112,31 @@ class ReplicationStatus(StrEnum):
     COMPLETED = "COMPLETED"
     FAILED = "FAILED"
     REPLICA = "REPLICA"
+
+
+class ResyncScope(IntEnum):
+    """The versions that a scan sends besides the outstanding ones. Each scope includes the lower."""
+
+    NONE = 0
+    COMPLETED = 1
+    WITH_REPLICAS = 2
+    ALL = 3
+    """Also the versions that are older than their rule."""
+
+
+class Attribute(StrEnum):
+    """The replicated attributes that can change on a version, named like their S3 subresources."""
+
+    TAGS = "tagging"
+    RETENTION = "retention"
+    LEGAL_HOLD = "legal-hold"
+
+
+class AttributeChange(NamedTuple):
+    """A request that sets an attribute. `replicated_ms` is its time if another store sent it."""
+
+    attribute: Attribute
+    replicated_ms: int | None = None
 
 
 class ReplicaVersionStamp(NamedTuple):
@@ -134,6 +168,22 @@ def parse_replica_header(text: str) -> ReplicaVersionStamp | None:
     if int(modified) > _MODIFIED_MS_MAX:
         return None
     return ReplicaVersionStamp(version_id, int(modified))
+
+
+def parse_changed_header(text: str) -> int | None:
+    """Parse a CHANGED_HEADER value. Return None if it is malformed."""
+    is_valid = text.isascii() and text.isdigit() and len(text) <= _TIMESTAMP_DIGITS_MAX
+    return int(text) if is_valid else None
+
+
+def format_destination_header(bucket_id: bytes, *, is_versioned: bool) -> str:
+    return f"{bucket_id.hex()} {'versioned' if is_versioned else 'unversioned'}"
+
+
+def parse_destination_header(text: str) -> tuple[str, bool | None]:
+    """Return the bucket's id and whether it has versioning, or ("", None) if the text has neither."""
+    words = text.split()
+    return (words[0], words[1] == "versioned") if len(words) > 1 else ("", None)
 
 
 def parse_destination_arn(arn: str) -> ReplicationTarget | None:

@@ -48,6 +48,7 @@
     h/charges                       progress of recounting the sizes of bucket history
     h/usage                         a revision at which the published usage of buckets was correct
     h/existing/<bucket 8><0xfe><id 8>  progress of queueing existing versions for a destination
+    h/destination/<bucket 8><0xfe><id 8>  identity and findings of a replication destination
     h/report/<bucket 8><id>         progress of a configuration's latest S3 Inventory report
     h/snapshot                      progress of the newest metadata snapshot
     h/part/<number 8><part 4>       parts of metadata snapshots
@@ -145,6 +146,7 @@ ENDED_REENCODINGS = b"h/reencode/e/"
 HISTORY_RECOUNT = b"h/charges"
 USAGE_CHECKPOINT = b"h/usage"
 BACKFILLS = b"h/existing/"
+REPLICATION_DESTINATIONS = b"h/destination/"
 INVENTORY_REPORTS = b"h/report/"
 SNAPSHOT = b"h/snapshot"
 SNAPSHOT_PARTS = b"h/part/"
@@ -577,6 +579,14 @@ def backfill_progress_key(queue: bytes) -> bytes:
 def queue_prefix_of_backfill(key: bytes) -> bytes:
     """Return the prefix of the replication queue that a backfill progress key belongs to."""
     return REPLICATIONS + key[len(BACKFILLS) :]
+
+
+def replication_destination_key(queue: bytes) -> bytes:
+    return REPLICATION_DESTINATIONS + queue[len(REPLICATIONS) :]
+
+
+def bucket_of_destination_key(key: bytes) -> BucketId:
+    return bucket_of_queue(REPLICATIONS + key[len(REPLICATION_DESTINATIONS) :])
 
 
 def failed_replications_prefix(queue: bytes) -> bytes:

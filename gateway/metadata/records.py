@@ -139,7 +139,7 @@ class ObjectRecord(Record, frozen=True, kw_only=True):
     # the default. Each blob has its actual scheme, which may be narrower or copies
     hold_lifted: bool = False  # a legal hold was explicitly set to off
     replication: str = ""  # a ReplicationStatus, or "" if no rule applies
-    replicas: tuple[tuple[bytes, str], ...] = ()  # (destination id, ReplicationStatus);
+    replicas: tuple[tuple[bytes, str], ...] = ()  # see `buckets.replica_state`;
     # legacy records with a single destination have () and use only `replication`
     imported: ImportMark | None = None
     changed_by: str = ""  # only in bucket history: the requester that replaced or deleted it

@@ -286,6 +286,14 @@ class ReplicationCounts(msgspec.Struct):
     sent: int = 0
     sent_bytes: int = 0
     failed: int = 0
+    lag_seconds: int = 0
+    skipped: int = 0  # current objects under SSE-KMS or SSE-C
+    is_scanning: bool = False  # for existing objects, or for a resync
+    error: str = ""  # why transfers fail
+    check_error: str = ""  # why the last check of the destination failed
+    lacks_objects: bool = False
+    lacks_versioning: bool = False
+    stores_plaintext: bool = False
 
 
 class ReplicationJobStatus(JobRateStatus):

@@ -56,7 +56,8 @@ from ops.keeper.repair.epoch_closing import (
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.ranges.records import REQUEST_PREFIX
 from ops.keeper.repair.repair import Repair, RepairCoordination
-from ops.keeper.replication.replicator import Replicator, remote_client_factory
+from ops.keeper.replication.checks import ReplicationJob
+from ops.keeper.replication.replicator import remote_client_factory
 from ops.keeper.scrub.scrub import Scrub
 from ops.keeper.speeds import monitor as speeds
 from ops.store.clients import Clients, build_context
@@ -165,7 +166,7 @@ class BackgroundJobs:
         )
         context = build_context(clients, encryption)
         self.inventories = InventoryReports(context)
-        self.replications = Replicator(context, remote_client_factory(clients.clock))
+        self.replications = ReplicationJob(context, remote_client_factory(clients.clock))
         self.reencode = WidthRestoration(clients.metastore, recoding, clients.clock)
         self.bucket_reencoding = BucketReencoding(context, recoding)
         self.last_seen = LastSeenRecorder(
@@ -443,9 +444,12 @@ class BackgroundJobs:
                 cost=Cost.MEDIUM,
                 drop=replicas.close,
                 status=lambda: with_rate(
-                    replicas.status(), "versions", replicas.sent, replicas.waiting
+                    replicas.status(),
+                    "versions",
+                    replicas.replicator.sent,
+                    replicas.replicator.waiting,
                 ),
-                progress=lambda: replicas.sent,
+                progress=lambda: replicas.replicator.sent,
                 has_workers=True,
             ),
         ]

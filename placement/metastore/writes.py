@@ -10,7 +10,6 @@ from placement.metastore.interface import (
     KeyValue,
     Metastore,
     Operation,
-    Put,
     Range,
     Txn,
     key_unchanged_condition,
@@ -32,16 +31,13 @@ async def write_all(metastore: Metastore, writes: Sequence[Operation]) -> None:
         await metastore.txn(Txn((), tuple(writes[start : start + OPERATIONS_MAX])))
 
 
-async def delete_first_keys(metastore: Metastore, prefix: bytes, limit: int, *others: Put) -> int:
-    """Delete about `limit` keys from the start of a prefix, and return their number.
-
-    `others` are written in the same transaction, unless the prefix has no keys.
-    """
+async def delete_first_keys(metastore: Metastore, prefix: bytes, limit: int) -> int:
+    """Delete about `limit` keys from the start of a prefix, and return their number."""
     first = await metastore.range(Range(prefix, prefix_end(prefix), limit, keys_only=True))
     if not first.kvs:
         return 0
     delete = DeleteRange(prefix, first.kvs[-1].key + b"\x00")
-    result = (await metastore.txn(Txn((), (delete, *others)))).results[0]
+    result = (await metastore.txn(Txn((), (delete,)))).results[0]
     assert isinstance(result, DeleteResult)
     return result.deleted
 

@@ -7,6 +7,7 @@ import msgspec
 from gateway.domain.conditions import DeleteConditions
 from gateway.domain.notifications import EventCause
 from gateway.domain.object_lock import ObjectLock, is_locked
+from gateway.domain.replication import AttributeChange
 from gateway.domain.versions import (
     ENABLED,
     RANDOM_SIZE_BYTES,
@@ -235,6 +236,7 @@ class VersionStore:
         version: ObjectEntry,
         record: ObjectRecord,
         cause: EventCause | None = None,
+        change: AttributeChange | None = None,
     ) -> ObjectEntry | None:
         """Update a version's record in place, keeping its blob group, id and order.
 
@@ -245,16 +247,15 @@ class VersionStore:
         assert (record.group, record.group_owner) == (old.group, old.group_owner)
         assert (record.version_id, record.order) == (old.version_id, old.order)
         key = version.record_key
-        writes = queue_event(entry, cause, key, record, self._clock.now_ms())
-        if record.replication:
-            record, tasks = queue_updated_version(entry, keys.current_key_of_version(key), record)
-            writes = (*writes, *tasks)
+        now_ms = self._clock.now_ms()
+        events = queue_event(entry, cause, key, record, now_ms)
+        record, tasks = queue_updated_version(entry, version, record, now_ms, change)
         txn = Txn(
             (
                 entry.unchanged_condition_for(cause),
                 key_unchanged_condition(key, version.mod_revision),
             ),
-            (Put(key, encode(record)), *writes),
+            (Put(key, encode(record)), *events, *tasks),
         )
         applied = await self._transactions.run(txn, None, (version,))
         return ObjectEntry(key, record, applied.revision) if applied.succeeded else None

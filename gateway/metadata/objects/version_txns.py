@@ -6,7 +6,7 @@ import msgspec
 
 from gateway.domain.notifications import EventCause
 from gateway.metadata import keys
-from gateway.metadata.buckets.replication import queue_new_version
+from gateway.metadata.buckets.replication import queue_new_version, queue_promoted_version
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.objects import versions
 from gateway.metadata.objects.event_queue import DELETE_EVENT, MARKER_CREATED_EVENT, queue_event
@@ -45,7 +45,7 @@ def add_version(
     It becomes current if its order is the highest. `reduced_width` queues it for re-encoding.
     """
     record_key = state.object_key
-    record, tasks = queue_new_version(entry, record_key, record, cause)
+    record, tasks = queue_new_version(entry, record_key, record, cause, now_ms)
     kind = MARKER_CREATED_EVENT if record.delete_marker else ""
     events = queue_event(entry, cause, record_key, record, now_ms, kind=kind)
     compares: tuple[Compare, ...] = state.compares
@@ -97,6 +97,9 @@ def delete_current_txn(
     events = queue_event(
         entry, cause, state.object_key, state.present.record, now_ms, kind=DELETE_EVENT
     )
+    if newest is not None:
+        newest, tasks = queue_promoted_version(entry, state.present.record, newest, cause, now_ms)
+        events = (*events, *tasks)
     writes = versions.promote(state, newest, reduced_width=reduced_width, now_ms=now_ms)
     compares = (entry.unchanged_condition_for(cause), *state.compares)
     return Txn(

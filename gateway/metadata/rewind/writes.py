@@ -16,7 +16,11 @@ from gateway.domain.object_lock import default_retention
 from gateway.domain.quotas import ZERO_USAGE, UsageAmount
 from gateway.domain.versions import ENABLED, RANDOM_SIZE_BYTES, new_version_stamp
 from gateway.metadata import keys
-from gateway.metadata.buckets.replication import queue_new_version, queue_updated_version
+from gateway.metadata.buckets.replication import (
+    queue_new_version,
+    queue_updated_version,
+    with_promoted_order,
+)
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.objects import versions
 from gateway.metadata.objects.event_queue import DELETE_EVENT, MARKER_CREATED_EVENT, queue_event
@@ -147,6 +151,9 @@ class RestoreBuilder:
         if record.group_owner == state.object_key:
             record = msgspec.structs.replace(record, group_owner=b"")
         record, queued = self._queue_event_and_replication(state, record)
+        if record.replication and record.order < self._now_ns:
+            # Since this version was deleted, destinations may have received a copy of an older one.
+            record = with_promoted_order(self._entry, record, self._now_ns)
         writes = versions.make_current_writes(state, record, encode(record), self._now_ms)
         if self._has_reduced_width(record):
             writes.put(keys.reencode_marker_key(state.object_key), b"")
@@ -164,13 +171,15 @@ class RestoreBuilder:
         """Return a record with its replication status, and its event and replication tasks."""
         entry, key = self._entry, state.object_key
         if not record.delete_marker:
-            record, tasks = queue_new_version(entry, key, record, _CREATED_EVENT_CAUSE)
+            record, tasks = queue_new_version(
+                entry, key, record, _CREATED_EVENT_CAUSE, self._now_ms
+            )
             return record, (
                 *queue_event(entry, _CREATED_EVENT_CAUSE, key, record, self._now_ms),
                 *tasks,
             )
         cause = None if record.headers == LIFECYCLE_MARKER_HEADERS else _REMOVED_EVENT_CAUSE
-        record, tasks = queue_new_version(entry, key, record, cause)
+        record, tasks = queue_new_version(entry, key, record, cause, self._now_ms)
         events = queue_event(
             entry, _REMOVED_EVENT_CAUSE, key, record, self._now_ms, kind=MARKER_CREATED_EVENT
         )
@@ -212,7 +221,7 @@ class RestoreBuilder:
         )
         cause = _ACL_CHANGED_EVENT_CAUSE if past.tags == current.tags else _TAGGED_EVENT_CAUSE
         events = queue_event(self._entry, cause, key, record, self._now_ms)
-        record, tasks = queue_updated_version(self._entry, key, record)
+        record, tasks = queue_updated_version(self._entry, state.present, record, self._now_ms)
         return RestoreWrites(
             self._key_unchanged_conditions(state), (Put(key, encode(record)), *events, *tasks)
         )

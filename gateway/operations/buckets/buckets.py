@@ -6,8 +6,9 @@ from functools import partial
 from gateway.authorization import access_denied, get_authorizer, require_bucketless_action
 from gateway.context import Context
 from gateway.domain.access import BUCKET_OWNER_ENFORCED, OWNERSHIPS
-from gateway.domain.replication import REPLICA_HEADER
+from gateway.domain.replication import DESTINATION_HEADER, REPLICA_HEADER, format_destination_header
 from gateway.domain.tags import BUCKET_TAGS_MAX, Tags, check_tags
+from gateway.domain.versions import ENABLED
 from gateway.metadata.buckets.buckets import OwnedBucket, OwnedBuckets
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketAlreadyOwned
@@ -233,6 +234,10 @@ async def head_bucket(
         (REPLICA_HEADER, "known"),  # tells other Ostraka stores that replicas keep version IDs
         *XML_HEADERS,
     ]
+    if DESTINATION_HEADER in request.headers:
+        is_versioned = entry.record.versioning == ENABLED
+        description = format_destination_header(entry.bucket_id, is_versioned=is_versioned)
+        headers.append((DESTINATION_HEADER, description))
     # With `prefix` in the query, a policy that allows listing one folder could match the request.
     wants_usage = USAGE_HEADER in request.headers and not request.query
     if wants_usage and entry.name == request.bucket:  # not a history bucket

@@ -20,9 +20,9 @@ from gateway.domain.replication import (
 from gateway.domain.tags import OBJECT_TAGS_MAX, check_tags
 from gateway.domain.versions import ENABLED
 from gateway.metadata import keys
-from gateway.metadata.buckets.replication import BackfillRecord, pack_replication
+from gateway.metadata.buckets.replication import pack_replication, start_backfill
 from gateway.metadata.entries import BucketEntry
-from gateway.metadata.records import BucketRecord, encode
+from gateway.metadata.records import BucketRecord
 from gateway.operation import Operation
 from gateway.operations.bucket_settings import (
     BucketSetting,
@@ -40,7 +40,6 @@ from gateway.s3.documents.replication import (
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument, invalid_request
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import element, xml_response
-from placement.metastore.interface import Put, Txn
 
 PACKED_SIZE_BYTES_MAX: Final = 64 * 1024
 """Maximum stored size of the configuration, which is loaded with every read of the bucket."""
@@ -115,14 +114,9 @@ async def _put_replication(context: Context, request: S3Request) -> None:
 
     entry = await update_bucket_record(context, request, change)
     destinations = {rule.destination for rule in rules if rule.existing and rule.is_enabled}
-    queues = [
-        keys.replication_queue_prefix(entry.bucket_id, destination_id(each))
-        for each in destinations
-    ]
-    if queues:
-        initial_record = encode(BackfillRecord(bucket=entry.name))
-        puts = tuple(Put(keys.backfill_progress_key(queue), initial_record) for queue in queues)
-        await context.metadata.transactions.run(Txn((), puts))
+    for each in sorted(destinations):
+        queue = keys.replication_queue_prefix(entry.bucket_id, destination_id(each))
+        await start_backfill(context.metadata.metastore, queue, entry.name, context.clock.now_ms())
 
 
 def _render_replication(entry: BucketEntry) -> S3Response:

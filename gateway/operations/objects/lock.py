@@ -5,6 +5,7 @@ import msgspec
 from gateway.authorization import is_action_allowed
 from gateway.context import Context
 from gateway.domain.object_lock import PERIOD_MAX, may_change_retention
+from gateway.domain.replication import Attribute
 from gateway.domain.versions import ENABLED
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord
@@ -19,7 +20,10 @@ from gateway.operations.objects.lock_headers import (
     format_legal_hold,
     require_future_date,
 )
-from gateway.operations.objects.metadata_update import update_version_record
+from gateway.operations.objects.metadata_update import (
+    decode_attribute_change,
+    update_version_record,
+)
 from gateway.operations.objects.versions import ObjectTarget, decode_object_target, find_version
 from gateway.s3.documents.lock import parse_legal_hold, parse_lock_configuration, parse_retention
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
@@ -75,14 +79,19 @@ async def _set_retention(context: Context, request: S3Request) -> S3Response:
     if retention is not None and target.imported is None:
         require_future_date(retention[1], context.clock.machine_ms())
 
-    def change(record: ObjectRecord) -> ObjectRecord:
+    def check(record: ObjectRecord) -> None:
         if not may_change_retention(record.retention, retention, now_ms=now_ms, bypass=bypass):
             raise S3Error(
                 ErrorCode.ACCESS_DENIED, "Access Denied because object protected by object lock."
             )
-        return msgspec.structs.replace(record, retention=retention)
 
-    await update_version_record(context, target, change)
+    await update_version_record(
+        context,
+        target,
+        lambda record: msgspec.structs.replace(record, retention=retention),
+        attribute=decode_attribute_change(request, Attribute.RETENTION),
+        check=check,
+    )
     return S3Response(200)
 
 
@@ -93,6 +102,7 @@ async def _set_legal_hold(context: Context, request: S3Request) -> S3Response:
         context,
         target,
         lambda record: msgspec.structs.replace(record, legal_hold=hold, hold_lifted=not hold),
+        attribute=decode_attribute_change(request, Attribute.LEGAL_HOLD),
     )
     return S3Response(200)
 

@@ -6,13 +6,17 @@ import msgspec
 
 from gateway.context import Context
 from gateway.domain.notifications import EventCause
+from gateway.domain.replication import Attribute
 from gateway.domain.tags import BUCKET_TAGS_MAX, OBJECT_TAGS_MAX, Tags, check_tags
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import ObjectRecord
 from gateway.operation import Operation, ResourceKind, RouteMatch, build_event_cause
 from gateway.operations.bucket_settings import BucketSetting, set_bucket_fields
 from gateway.operations.objects.headers import Headers
-from gateway.operations.objects.metadata_update import update_version_record
+from gateway.operations.objects.metadata_update import (
+    decode_attribute_change,
+    update_version_record,
+)
 from gateway.operations.objects.versions import (
     ObjectTarget,
     decode_object_target,
@@ -46,8 +50,9 @@ async def _change_object_tags(context: Context, request: S3Request, tags: Tags) 
     def change(record: ObjectRecord) -> ObjectRecord:
         return msgspec.structs.replace(record, tags=tags)
 
+    attribute = decode_attribute_change(request, Attribute.TAGS)
     entry, record = await update_version_record(
-        context, target, change, method=request.method, cause=cause
+        context, target, change, method=request.method, cause=cause, attribute=attribute
     )
     return requested_version_headers(entry, record, target)
 

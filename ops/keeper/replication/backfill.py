@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import BackfillRecord, queue_existing_version
 from gateway.metadata.entries import BucketEntry
@@ -45,19 +47,21 @@ async def queue_existing_objects(
             objects,
         ]
     position = decode(BackfillRecord, cursor.value)
+    if position.scope and not keeps_ids:  # A resync also hides the objects that are deleted here.
+        families.append(keys.delete_marker_key(objects))
     for number in range(position.family, len(families)):
         family = families[number]
         is_begun = number == position.family and position.after
         start = position.after + b"\x00" if is_begun else family
         page = await metastore.range(Range(start, prefix_end(family), limit=PAGE_RECORDS))
         if page.kvs:
-            advanced = BackfillRecord(bucket=position.bucket, family=number, after=page.kvs[-1].key)
+            advanced = msgspec.structs.replace(position, family=number, after=page.kvs[-1].key)
             behind = (
                 await _versions_behind_delete_markers(metastore, page.kvs)
-                if family.startswith(keys.DELETE_MARKERS)
+                if keeps_ids and family.startswith(keys.DELETE_MARKERS)
                 else ()
             )
-            tasks = _task_writes(entry, destination, (*behind, *page.kvs))
+            tasks = _task_writes(entry, destination, (*behind, *page.kvs), position)
             await write_if_unchanged(metastore, cursor, *tasks, Put(cursor.key, encode(advanced)))
             return
     await write_if_unchanged(metastore, cursor, DeleteRange(cursor.key))
@@ -82,9 +86,9 @@ async def _versions_behind_delete_markers(
 
 
 def _task_writes(
-    entry: BucketEntry, destination: bytes, kvs: tuple[KeyValue, ...]
+    entry: BucketEntry, destination: bytes, kvs: tuple[KeyValue, ...], scan: BackfillRecord
 ) -> Iterator[Put]:
     for kv in kvs:
         warn = partial(log.warning, "%r is not replicated: %s", kv.key)
         if record := try_decode(ObjectRecord, kv, warn):
-            yield from queue_existing_version(entry, destination, kv.key, record)
+            yield from queue_existing_version(entry, destination, kv.key, record, scan)

@@ -7,10 +7,14 @@ first, in order.
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, NamedTuple, TypeVar
 
-from gateway.domain.replication import destination_id
+import msgspec
+
+from gateway.domain.replication import ResyncScope, destination_id
+from gateway.domain.versions import order_from_version_id
 from gateway.metadata import keys
-from gateway.metadata.buckets.replication import BackfillRecord, ReplicationTask
+from gateway.metadata.buckets.replication import BackfillRecord, ReplicationTask, start_backfill
 from gateway.metadata.records import BucketRecord, RecordError, decode, encode
+from ops.keeper.replication.destination_state import DestinationRecord
 from ops.keeper.tolerant_reads import iter_readable, try_decode
 from placement.ids import BucketId
 from placement.metastore.interface import (
@@ -33,6 +37,7 @@ from placement.metastore.writes import write_all
 
 _PAGE_BUCKETS: Final = 500
 _PAGE_TASKS: Final = 1000
+_AGE_SAMPLE_TASKS: Final = 200
 _FIRST_TASK_READ_LIMIT: Final = 32
 """The keys read to find a queue's first task. On a long queue, etcd is slower with a limit of 1."""
 _DISCARD_DESTINATION: Final = destination_id("")
@@ -138,14 +143,73 @@ async def read_task_page(
     return tasks, waiting.more or again.more or early.more
 
 
-async def repair_queue(metastore: Metastore, queue: bytes) -> None:
-    """Delete a queue's damaged tasks, and start a backfill to find their objects again."""
-    existing = keys.backfill_progress_key(queue)
-    bucket = await _bucket_name(metastore, keys.bucket_of_queue(queue))
-    backfill = (
-        Put(existing, encode(BackfillRecord(bucket=bucket))) if bucket else DeleteRange(existing)
+class QueueSize(NamedTuple):
+    """A queue's length. `oldest_ms` is when its oldest waiting task or its scan was queued."""
+
+    waiting: int
+    refused: int
+    is_scanning: bool
+    oldest_ms: int | None
+
+
+async def measure_queue(metastore: Metastore, queue: bytes, now_ms: int) -> QueueSize:
+    """Count a queue, and find its oldest task among the first ones. Raises QueueDamaged."""
+    rejected = keys.failed_replications_prefix(queue)
+    waiting, failed, first, cursors = await metastore.read(
+        (
+            Range(queue, rejected, count_only=True),
+            Range(rejected, prefix_end(queue), count_only=True),
+            Range(queue, rejected, limit=_AGE_SAMPLE_TASKS),
+            Range(keys.backfill_progress_key(queue)),
+        )
     )
-    await metastore.txn(Txn((), (backfill,)))
+    times = [_queued_ms(each.task, now_ms) for each in decode_tasks(first.kvs)]
+    times += [_decode_entry(BackfillRecord, kv).started_ms or now_ms for kv in cursors.kvs]
+    return QueueSize(waiting.count, failed.count, bool(cursors.kvs), min(times, default=None))
+
+
+def _queued_ms(task: ReplicationTask, now_ms: int) -> int:
+    """Return when a task was queued. For earlier releases, only a new version's id tells that."""
+    if task.queued_ms or task.is_amended or not task.version_id:
+        return task.queued_ms or now_ms
+    return order_from_version_id(task.version_id) // 10**6
+
+
+async def defer_oldest_tasks(
+    metastore: Metastore, queue: bytes, bucket: str, count: int, now_ms: int
+) -> None:
+    """Drop a full queue's oldest tasks, after starting a scan that will find them again."""
+    rejected = keys.failed_replications_prefix(queue)
+    for _ in range(0, count, _PAGE_TASKS):
+        page = await metastore.range(Range(queue, rejected, limit=min(count, _PAGE_TASKS)))
+        if tasks := [each.task for each in decode_tasks(page.kvs)]:
+            oldest_ms = min(_queued_ms(each, now_ms) for each in tasks)
+            scope = max(each.scan or ResyncScope.NONE for each in tasks)
+            await start_backfill(metastore, queue, bucket, oldest_ms, scope)
+            await write_all(metastore, [DeleteRange(queue, page.kvs[-1].key + b"\x00")])
+
+
+async def remember_interrupted_resync(
+    metastore: Metastore, queue: bytes, cursor: KeyValue | None, tasks: Iterable[QueuedTask]
+) -> None:
+    """Record that these entries, which will be discarded, belong to a resync, if they do."""
+    scopes = [each.task.scan for each in tasks]
+    if cursor is not None:
+        scopes.append(_decode_entry(BackfillRecord, cursor).scope)
+    if scope := max(filter(None, scopes), default=None):
+        key = keys.replication_destination_key(queue)
+        (kv,) = await metastore.get_many([key])
+        record = try_decode(DestinationRecord, kv) or DestinationRecord()
+        record = msgspec.structs.replace(record, interrupted=max(scope, record.interrupted))
+        await write_all(metastore, [Put(key, encode(record))])
+
+
+async def repair_queue(metastore: Metastore, queue: bytes, now_ms: int) -> None:
+    """Delete a queue's damaged tasks, and start a backfill to find their objects again."""
+    if bucket := await _bucket_name(metastore, keys.bucket_of_queue(queue)):
+        await start_backfill(metastore, queue, bucket, now_ms)
+    else:
+        await write_all(metastore, [DeleteRange(keys.backfill_progress_key(queue))])
     async for page in iter_pages_with_prefix(metastore, queue, page_keys=OPERATIONS_MAX):
         damaged = [kv.key for kv in page.kvs if try_decode(ReplicationTask, kv) is None]
         await write_all(metastore, [DeleteRange(key) for key in damaged])

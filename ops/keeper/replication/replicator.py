@@ -22,45 +22,57 @@ from gateway.blobs.errors import BlobDamaged, BlobUnavailable, ObjectsError
 from gateway.context import Context
 from gateway.domain.encryption import EncryptionError
 from gateway.domain.notifications import SERVICE_PRINCIPAL, EventCause
-from gateway.domain.replication import DESTINATIONS_MAX, ReplicationRule, ReplicationStatus
+from gateway.domain.replication import (
+    DESTINATIONS_MAX,
+    ReplicationRule,
+    ReplicationStatus,
+    ResyncScope,
+    destination_id,
+)
 from gateway.http_client.s3_client import STALL_TIMEOUT_SECONDS, RemoteRequestError, S3Client
 from gateway.kms.interface import KeyServiceError
 from gateway.metadata import keys
+from gateway.metadata.buckets.replica_state import read_replica_state
 from gateway.metadata.buckets.replication import (
-    BackfillRecord,
     ReplicationTask,
+    is_skipped_for_encryption,
     matching_replication_rules,
-    statuses_by_destination,
+    start_backfill,
     with_replication_status,
 )
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import MetadataError, NoSuchBucket
 from gateway.metadata.objects.event_queue import FailedReplication, queue_event
-from gateway.metadata.records import RecordError, encode
+from gateway.metadata.records import ObjectRecord, RecordError, encode
 from gateway.metadata.settings.remotes import RemoteRecord
 from gateway.metadata.unreadable import require_readable
 from gateway.s3.errors import S3Error
 from gateway.s3.signing import SigningCredentials
 from ops.keeper.job_status import ReplicationCounts, ReplicationJobStatus
 from ops.keeper.replication.backfill import PAGE_RECORDS, queue_existing_objects
+from ops.keeper.replication.delivery import Outcome, deliver, seconds_until_due
 from ops.keeper.replication.queues import (
     QueueDamaged,
     QueuedTask,
     decode_tasks,
+    defer_oldest_tasks,
+    measure_queue,
     migrate_legacy_tasks,
     pending_queues,
     read_cursor_and_bucket,
     read_task_page,
+    remember_interrupted_resync,
     repair_queue,
 )
-from ops.keeper.replication.requests import has_long_tags
-from ops.keeper.replication.sender import (
+from ops.keeper.replication.remote_bucket import LearnedTraits
+from ops.keeper.replication.responses import (
     RemoteInternalError,
     RemoteOverloaded,
     RemoteStoreClient,
     ReplicaRejected,
-    ReplicaSender,
+    failure_reason,
 )
+from ops.keeper.replication.sender import ReplicaSender
 from ops.keeper.target_workers import TargetWorkers
 from ops.keeper.windows.feeding import QueueFeeder, QueuePage
 from ops.keeper.windows.rule import WindowLimits
@@ -76,7 +88,7 @@ from placement.metastore.interface import (
     key_unchanged_condition,
     prefix_end,
 )
-from placement.metastore.writes import delete_first_keys, write_all, write_if_unchanged
+from placement.metastore.writes import write_all, write_if_unchanged
 from placement.runtime.clock import Clock
 
 WINDOW_LIMITS: Final = WindowLimits(STALL_TIMEOUT_SECONDS)
@@ -99,16 +111,7 @@ _ATTEMPTS_MAX: Final = 8 + DESTINATIONS_MAX
 _FAILURE_EVENT_CAUSE: Final = EventCause(
     "Replication:OperationFailedReplication", SERVICE_PRINCIPAL, SERVICE_PRINCIPAL
 )
-_FAILURE_REASON_BY_CODE: Final = {
-    "AccessDenied": "DstPutObjectNotPermitted",
-    "KMS.NotFoundException": "DstKmsKeyNotFound",
-    "KMS.DisabledException": "DstKmsKeyInvalidState",
-}
-"""Failure reasons by the remote store's error code.
-
-Source: S3 User Guide, "Amazon S3 replication failure reasons".
-"""
-_SOURCE_READ_ERRORS: Final = (
+SOURCE_READ_ERRORS: Final = (
     *(S3Error, ObjectsError, EncryptionError, KeyServiceError, RecordError, MetadataError),
 )
 
@@ -163,7 +166,14 @@ _SendTask = Callable[[_Outbox, QueuedTask, Attempt], Awaitable[None]]
 class Replicator:
     """The background job that replicates queued versions, through one window per queue."""
 
-    def __init__(self, context: Context, dial: RemoteClientFactory) -> None:
+    def __init__(
+        self,
+        context: Context,
+        dial: RemoteClientFactory,
+        on_new_route: Callable[[bytes, BucketEntry], None] = lambda _queue, _entry: None,
+    ) -> None:
+        """Create the job. `on_new_route` gets each queue whose remote is new or was replaced."""
+        self._on_new_route = on_new_route
         self._context = context
         self._metadata = context.metadata
         self._metastore = context.metadata.metastore
@@ -180,6 +190,11 @@ class Replicator:
         self._outboxes: dict[bytes, _Outbox] = {}
         self._counted_at: dict[bytes, float] = {}
         """When each large queue was last counted."""
+        self._oldest_ms: dict[bytes, int] = {}
+        """When the oldest outstanding change of each queue was queued."""
+        self._traits: dict[bytes, tuple[RemoteRecord, LearnedTraits]] = {}
+        self.skipping: set[bytes] = set()
+        """The queues that have skipped a version because of its encryption."""
         self._queue_names: dict[bytes, tuple[str, str]] = {}
         self.counts: dict[tuple[str, str], ReplicationCounts] = {}
         """The counters by (bucket name, destination)."""
@@ -195,12 +210,21 @@ class Replicator:
         return sum(each.waiting for each in self.counts.values())
 
     def status(self) -> ReplicationJobStatus:
-        return ReplicationJobStatus(replicated=[copy(each) for each in self.counts.values()])
+        now_ms = self._context.clock.now_ms()
+        rows = {names: copy(each) for names, each in self.counts.items()}
+        for queue, names in self._queue_names.items():
+            if queue in self._oldest_ms:
+                rows[names].lag_seconds = max(now_ms - self._oldest_ms[queue], 0) // 1000
+            if queue in self._traits:
+                rows[names].stores_plaintext = self._traits[queue][1].stores_plaintext
+        return ReplicationJobStatus(replicated=list(rows.values()))
 
     async def work(self) -> bool:
         """Start sending from each idle queue that has tasks. Return whether work remains."""
         try:
-            for queue in await pending_queues(self._metastore):
+            pending = await pending_queues(self._metastore)
+            self._clear_counts_of_empty_queues(pending)
+            for queue in pending:
                 name = queue.hex()
                 if self._rounds.can_start_round(name):
                     self._rounds.begin(name, self._run_round_within_limit(queue))
@@ -218,6 +242,18 @@ class Replicator:
             store.close()
         self._stores.clear()
 
+    def _clear_counts_of_empty_queues(self, pending: list[bytes]) -> None:
+        """Reset the queues that were emptied after their last count, possibly by another keeper."""
+        for queue in self._oldest_ms.keys() - set(pending):
+            del self._oldest_ms[queue]
+        for names in self.counts.keys() - {self._queue_names.get(queue) for queue in pending}:
+            counts = self.counts[names]
+            counts.waiting, counts.refused, counts.is_scanning, counts.error = 0, 0, False, ""
+
+    def forget_traits(self, queue: bytes) -> None:
+        """Forget what responses have shown about a destination that was rebuilt or removed."""
+        self._traits.pop(queue, None)
+
     async def _close_outbox(self, queue: bytes) -> None:
         if (outbox := self._outboxes.pop(queue, None)) is not None:
             await outbox.feeder.close()
@@ -233,7 +269,7 @@ class Replicator:
                 log.warning(
                     "a replication queue has a damaged entry, rescanning its bucket: %s", error
                 )
-                await repair_queue(self._metastore, queue)
+                await repair_queue(self._metastore, queue, self._context.clock.now_ms())
                 return True
 
     async def _remote_store_for_queue(self, queue: bytes) -> str:
@@ -264,8 +300,8 @@ class Replicator:
         names = self._queue_names[queue] = entry.name, destinations[destination]
         counts = self.counts.setdefault(names, ReplicationCounts(*names))
         try:
-            route = _Route(entry, await self._sender_for_destination(entry, names[1]), counts)
-        except (RemoteRequestError, *_SOURCE_READ_ERRORS) as error:
+            route = _Route(entry, await self.sender_for_destination(entry, names[1]), counts)
+        except (RemoteRequestError, *SOURCE_READ_ERRORS) as error:
             await self._close_outbox(queue)
             await self._update_queue_counts(entry, queue, counts, is_more=False)
             self._back_off(queue, counts, str(error), progressed=False)
@@ -275,11 +311,15 @@ class Replicator:
         outbox = self._outboxes[queue]
         outbox.begin_round(route)
         result = await outbox.feeder.run_round(partial(self._refill, outbox))
-        await self._update_queue_counts(entry, queue, counts, is_more=result.is_more)
+        await self._update_queue_counts(
+            entry, queue, counts, is_more=result.is_more, progressed=result.progressed
+        )
         if outbox.backfill_failure is not None:
             self._back_off(queue, counts, outbox.backfill_failure, progressed=result.progressed)
             return False
         counts.failed += result.failure is not None
+        if result.failure is not None or (result.progressed and result.pause_seconds_max is None):
+            counts.error = result.failure or ""
         if result.failure is not None and result.is_first_failure:
             _log_failure(counts, result.failure)
         is_more = result.is_more or (outbox.is_backfilling and result.failure is None)
@@ -291,6 +331,7 @@ class Replicator:
         self, queue: bytes, counts: ReplicationCounts, reason: str, *, progressed: bool
     ) -> None:
         counts.failed += 1
+        counts.error = reason
         if self._rounds.back_off(queue.hex(), progressed=progressed):
             _log_failure(counts, reason)
 
@@ -310,6 +351,7 @@ class Replicator:
         page = await self._metastore.range(Range(queue, prefix_end(queue), limit=OPERATIONS_MAX))
         tasks = decode_tasks(page.kvs)
         if entry is not None:
+            await remember_interrupted_resync(self._metastore, queue, cursor, tasks)
             for each in tasks:
                 await self._finish_task(
                     entry, each, await self._read_task_version(entry, each.task), ""
@@ -333,8 +375,8 @@ class Replicator:
             raise _RouteChanged
         counts = outbox.route.counts
         try:
-            sender = await self._sender_for_destination(entry, counts.destination)
-        except (RemoteRequestError, *_SOURCE_READ_ERRORS) as error:
+            sender = await self.sender_for_destination(entry, counts.destination)
+        except (RemoteRequestError, *SOURCE_READ_ERRORS) as error:
             raise _RouteChanged from error
         outbox.route = _Route(entry, sender, counts)
         if not is_more and outbox.backfill_failure is None:
@@ -357,7 +399,7 @@ class Replicator:
                 break
             if keeps_ids is None:
                 try:
-                    keeps_ids = await route.sender.preserves_version_ids()
+                    keeps_ids = await route.sender.remote.preserves_version_ids()
                 except RemoteRequestError as error:
                     outbox.backfill_failure = str(error)
                     break
@@ -365,31 +407,32 @@ class Replicator:
         return keeps_ids is not None
 
     async def _update_queue_counts(
-        self, entry: BucketEntry, queue: bytes, counts: ReplicationCounts, *, is_more: bool
+        self,
+        entry: BucketEntry,
+        queue: bytes,
+        counts: ReplicationCounts,
+        *,
+        is_more: bool,
+        progressed: bool = False,
     ) -> None:
         now = self._context.clock.monotonic()
         if is_more and now - self._counted_at.get(queue, -math.inf) < _QUEUE_COUNT_INTERVAL_SECONDS:
             return
-        rejected = keys.failed_replications_prefix(queue)
-        waiting, failed = await self._metastore.read(
-            (
-                Range(queue, rejected, count_only=True),
-                Range(rejected, prefix_end(queue), count_only=True),
-            )
-        )
-        counts.waiting, counts.refused = waiting.count, failed.count
-        if waiting.count + failed.count > _LARGE_QUEUE_TASKS:
+        now_ms = self._context.clock.now_ms()
+        size = await measure_queue(self._metastore, queue, now_ms)
+        counts.waiting, counts.refused, counts.is_scanning, oldest_ms = size
+        if oldest_ms is None:
+            self._oldest_ms.pop(queue, None)
+        else:  # While transfers fail, the oldest task may have left the head without being sent.
+            before_ms = self._oldest_ms.get(queue, oldest_ms) if not progressed else oldest_ms
+            self._oldest_ms[queue] = min(oldest_ms, before_ms)
+        if size.waiting + size.refused > _LARGE_QUEUE_TASKS:
             self._counted_at[queue] = now
         else:
             self._counted_at.pop(queue, None)
         # Loop, because more than one batch can accumulate during the longest back-off.
-        for _ in range(QUEUED_VERSIONS_MAX, waiting.count, _DEFER_BATCH_TASKS):
-            await self._defer_oldest_tasks(entry, queue)
-
-    async def _defer_oldest_tasks(self, entry: BucketEntry, queue: bytes) -> None:
-        """Drop the oldest tasks of a full queue, and start a backfill to requeue them later."""
-        backfill = Put(keys.backfill_progress_key(queue), encode(BackfillRecord(bucket=entry.name)))
-        await delete_first_keys(self._metastore, queue, _DEFER_BATCH_TASKS, backfill)
+        for _ in range(QUEUED_VERSIONS_MAX, size.waiting, _DEFER_BATCH_TASKS):
+            await defer_oldest_tasks(self._metastore, queue, entry.name, _DEFER_BATCH_TASKS, now_ms)
 
     async def _bucket(self, name: str, queue: bytes) -> BucketEntry | None:
         """Return the queue's bucket, or None if it was deleted or recreated."""
@@ -399,7 +442,7 @@ class Replicator:
             return None
         return entry if entry.bucket_id == keys.bucket_of_queue(queue) else None
 
-    async def _sender_for_destination(self, entry: BucketEntry, destination: str) -> ReplicaSender:
+    async def sender_for_destination(self, entry: BucketEntry, destination: str) -> ReplicaSender:
         """Return a sender for the destination. Raises RemoteRequestError for an unknown store."""
         remote = await self._metadata.remotes.read(_store_name(destination))
         if remote is None or not remote.allows_account(entry.record.owner):
@@ -410,10 +453,17 @@ class Replicator:
                 known[1].close()
             secret = self._metadata.remotes.decrypt_secret_key(remote)
             known = self._stores[remote.name] = remote, self._dial(remote, secret)
-        return ReplicaSender(self._context, known[1], destination.rpartition("/")[2])
+        queue = keys.replication_queue_prefix(entry.bucket_id, destination_id(destination))
+        if queue not in self._traits or self._traits[queue][0] != remote:
+            self._traits[queue] = remote, LearnedTraits()
+            self._on_new_route(queue, entry)
+        bucket = destination.rpartition("/")[2]
+        return ReplicaSender(self._context, known[1], bucket, self._traits[queue][1])
 
     async def _send_task(self, outbox: _Outbox, waiting: QueuedTask, attempt: Attempt) -> None:
         """Send a task, and report a failure to the window. Raises NoSuchBucket and PlacementError."""
+        if seconds := seconds_until_due(waiting.task, self._context.clock.now_ms()):
+            await self._context.clock.sleep(seconds)
         async with self._transfers[_store_name(outbox.route.counts.destination)]:
             route = outbox.route
             try:
@@ -424,7 +474,7 @@ class Replicator:
                 attempt.reject(str(error))
             except RemoteRequestError as error:
                 attempt.fail(str(error), is_overloaded=isinstance(error, RemoteOverloaded))
-            except _SOURCE_READ_ERRORS as error:
+            except SOURCE_READ_ERRORS as error:
                 attempt.reject(str(error))
             finally:
                 route.counts.sent_bytes += route.sender.sent_bytes
@@ -441,36 +491,33 @@ class Replicator:
             await sender.abort_upload(key, task.upload_id)
         version = await self._read_task_version(entry, task)
         rule = None if version is None else _matching_replication_rule(entry, waiting, version)
+        queue = keys.queue_prefix_of_task(waiting.kv.key)
         if version is None or rule is None:
+            if version is not None and is_skipped_for_encryption(
+                entry, keys.destination_of_queue(queue), task.object_key, version.record
+            ):
+                self.skipping.add(queue)
             await self._finish_task(entry, waiting, version, "")
             return
-        if _is_task_redundant(waiting, _version_replication_status(entry, waiting, version)):
+        status = _version_replication_status(entry, waiting, version)
+        if _is_task_redundant(waiting, status):
             await self._finish_task(entry, waiting, None, "")
             return
-        is_current = not version.record_key.startswith(keys.VERSIONS)
-        if (
-            keys.is_failed_replication(waiting.kv.key)
-            and not is_current
-            and not await sender.preserves_version_ids()
-        ):
-            # Newer versions were sent since, and this one would supersede them.
-            await self._finish_task(entry, waiting, None, "")
-            return
-        attempt.reserve(version.record.size_bytes if task.is_new else 0)
+        attempt.reserve(version.record.size_bytes if task.is_new or task.is_promotion else 0)
+        note, has_lock = partial(self._save_upload_id, waiting), entry.record.object_lock
         try:
             with attempt.timed():
-                note = partial(self._save_upload_id, waiting)
-                is_made = task.is_new and await sender.send(version, rule, note)
-                # A new replica already has these attributes, except tags that are too long for a
-                # header.
-                if not is_made or has_long_tags(version.record):
-                    await sender.update_tags_and_lock(
-                        version,
-                        is_current=is_current or task.is_new,
-                        may_end_retention=entry.record.object_lock and not is_made,
-                    )
+                outcome = await deliver(
+                    sender, waiting, version, rule, note, status=status, has_object_lock=has_lock
+                )
         except (ReplicaRejected, BlobDamaged) as rejection:
             await self._record_rejection(entry, waiting, version, rule, rejection)
+            return
+        if outcome is Outcome.DISPLACED_CURRENT:
+            now_ms = self._context.clock.now_ms()
+            await start_backfill(self._metastore, queue, entry.name, now_ms, ResyncScope.COMPLETED)
+        if outcome is not Outcome.SENT:
+            await self._finish_task(entry, waiting, None, "")
             return
         route.counts.sent += 1
         await self._finish_task(entry, waiting, version, ReplicationStatus.COMPLETED)
@@ -504,7 +551,7 @@ class Replicator:
             rule_id=rule.id,
             destination=rule.arn,
             made_ms=max(version.record.modified_ms, version.record.order // 1_000_000),
-            reason=_failure_reason(reason),
+            reason=failure_reason(reason),
         )
         await self._finish_task(entry, waiting, version, ReplicationStatus.FAILED, failure)
 
@@ -557,7 +604,7 @@ class Replicator:
                 status != ReplicationStatus.FAILED
                 and current is not None
                 and sent is not None
-                and current.record.commit_id != sent.record.commit_id
+                and _was_modified(sent.record, current.record)
             )
             if (
                 is_amended
@@ -573,7 +620,9 @@ class Replicator:
             record = with_replication_status(entry, current.record, destination, status)
             txn = Txn(
                 (key_unchanged_condition(current.record_key, current.mod_revision),),
-                (*done, Put(current.record_key, encode(record))),
+                done
+                if record == current.record
+                else (*done, Put(current.record_key, encode(record))),
             )
             if (await self._metadata.transactions.run(txn)).succeeded:
                 return
@@ -595,10 +644,11 @@ def _store_name(destination: str) -> str:
     return destination.rpartition("/")[0]
 
 
-def _failure_reason(reason: Exception) -> str:
-    """Return an event's failure reason: S3's documented one, the error code, or the message."""
-    code = reason.code if isinstance(reason, ReplicaRejected) else ""
-    return _FAILURE_REASON_BY_CODE.get(code) or code or str(reason)
+def _was_modified(sent: ObjectRecord, current: ObjectRecord) -> bool:
+    return current is not sent and (
+        current.commit_id != sent.commit_id
+        or read_replica_state(current).promoted_order != read_replica_state(sent).promoted_order
+    )
 
 
 def _is_task_redundant(waiting: QueuedTask, status: str) -> bool:
@@ -616,8 +666,7 @@ def _version_replication_status(
     entry: BucketEntry, waiting: QueuedTask, version: ObjectEntry
 ) -> str:
     """Return the version's replication status for the task's destination."""
-    assert entry.replication is not None
-    statuses = statuses_by_destination(entry.replication, version.record)
+    statuses = read_replica_state(version.record, entry.replication).statuses
     return statuses.get(keys.destination_of_queue(waiting.kv.key), "")
 
 

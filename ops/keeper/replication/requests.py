@@ -15,13 +15,14 @@ from gateway.domain.encryption import EncryptionKind
 from gateway.domain.object_lock import GOVERNANCE, Retention, may_change_retention
 from gateway.domain.replication import (
     REPLICA_HEADER,
+    Attribute,
     ReplicationRule,
     ReplicaVersionStamp,
     format_replica_header,
 )
-from gateway.domain.versions import ENABLED, RANDOM_SIZE_BYTES, new_version_stamp
+from gateway.domain.versions import ENABLED, RANDOM_SIZE_BYTES, make_version_id, new_version_stamp
 from gateway.http_client.documents import SentPart
-from gateway.http_client.object_writer import combine_etags
+from gateway.http_client.object_writer import Query, combine_etags
 from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.operations.objects.encryption import decode_envelope
 from gateway.operations.objects.lock_headers import (
@@ -38,6 +39,7 @@ _DEFAULT_ALGORITHM = "CRC64NVME"
 """This checksum is normally not sent: a destination computes it anyway or does not support it."""
 
 _TAGGING_SIZE_MAX = 4096
+ENCRYPTION_HEADER = "x-amz-server-side-encryption"
 
 
 def without_past_retention(record: ObjectRecord, now_ms: int) -> ObjectRecord:
@@ -60,6 +62,53 @@ def replica_version_id(record: ObjectRecord) -> bytes:
     return new_version_stamp(ENABLED, above=-1, now_ns=order, random=random).version_id
 
 
+def is_replica_of_null_version(record: ObjectRecord) -> bool:
+    return record.version_id == replica_version_id(msgspec.structs.replace(record, version_id=b""))
+
+
+def promoted_version_id(record: ObjectRecord, order: int) -> bytes:
+    """Return the id of the copy that makes a version current again in the remote store."""
+    return make_version_id(order, sha256(replica_version_id(record)).digest()[:RANDOM_SIZE_BYTES])
+
+
+def version_query(version: str) -> Query:
+    return (("versionId", version),) if version else ()
+
+
+def has_etag(record: ObjectRecord, etag: str) -> bool:
+    return not record.delete_marker and etag.strip('"').partition("-")[0] == record.etag.hex()
+
+
+def is_same_object(record: ObjectRecord, remote_headers: Mapping[str, str]) -> bool:
+    """Return whether a remote object has a version's data, content headers and metadata."""
+    wanted = _content_headers(record)
+    names = {*wanted, *(name for name in remote_headers if name.startswith("x-amz-meta-"))}
+    return has_etag(record, remote_headers.get("etag", "")) and all(
+        remote_headers.get(name) == wanted.get(name) for name in names
+    )
+
+
+def missing_attributes(
+    record: ObjectRecord, remote_headers: Mapping[str, str], now_ms: int
+) -> set[Attribute]:
+    """Return the attributes that a remote version may lack, and that weaken none of its locks."""
+    missing = {Attribute.TAGS} if record.tags else set()
+    if record.legal_hold and remote_headers.get(LEGAL_HOLD_HEADER) != format_legal_hold(hold=True):
+        missing.add(Attribute.LEGAL_HOLD)
+    until_ms = parse_iso8601(remote_headers.get(RETAIN_UNTIL_HEADER, ""))
+    theirs = None if until_ms is None else (remote_headers.get(LOCK_MODE_HEADER, ""), until_ms)
+    if record.retention not in (None, theirs) and may_change_retention(
+        theirs, record.retention, now_ms=now_ms, bypass=False
+    ):
+        missing.add(Attribute.RETENTION)
+    return missing
+
+
+def is_encrypted_at_rest(record: ObjectRecord) -> bool:
+    envelope = decode_envelope(record.encryption)
+    return envelope is not None and envelope.kind == EncryptionKind.AT_REST.value
+
+
 def replica_header(record: ObjectRecord) -> dict[str, str]:
     """Return the header with the version's id and time. Stores that ignore it assign new ones."""
     return {
@@ -69,14 +118,19 @@ def replica_header(record: ObjectRecord) -> dict[str, str]:
     }
 
 
-def headers_of_object(record: ObjectRecord, rule: ReplicationRule) -> dict[str, str]:
-    """Return the headers that describe the object in PutObject and CreateMultipartUpload."""
+def _content_headers(record: ObjectRecord) -> dict[str, str]:
     headers = dict(record.headers)
     if record.content_type:
         headers["content-type"] = record.content_type
     headers |= {f"x-amz-meta-{name}": value for name, value in record.metadata}
     # As a header, this metadata would make the destination extract the object or reject it.
     headers.pop(SNOWBALL_HEADER, None)
+    return headers
+
+
+def headers_of_object(record: ObjectRecord, rule: ReplicationRule) -> dict[str, str]:
+    """Return the headers that describe the object in PutObject and CreateMultipartUpload."""
+    headers = _content_headers(record)
     if record.tags and not has_long_tags(record):
         headers["x-amz-tagging"] = urlencode(record.tags)
     if storage_class := rule.storage_class or record.storage_class:
@@ -88,7 +142,7 @@ def headers_of_object(record: ObjectRecord, rule: ReplicationRule) -> dict[str, 
         headers[LEGAL_HOLD_HEADER] = format_legal_hold(hold=True)
     envelope = decode_envelope(record.encryption)
     if envelope is not None and envelope.kind == EncryptionKind.SSE_S3.value:
-        headers["x-amz-server-side-encryption"] = EncryptionKind.SSE_S3.value
+        headers[ENCRYPTION_HEADER] = EncryptionKind.SSE_S3.value
     return headers
 
 

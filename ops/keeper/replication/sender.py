@@ -1,114 +1,71 @@
 """Copies one version or delete marker to a bucket of a remote store."""
 
 import contextlib
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Final, Protocol
+from typing import Any, Final
+
+import msgspec
 
 from gateway.context import Context
-from gateway.domain.replication import REPLICA_HEADER, ReplicationRule
+from gateway.domain.encryption import EncryptionKind
+from gateway.domain.replication import CHANGED_HEADER, Attribute, ReplicationRule
 from gateway.domain.versions import format_version_id
-from gateway.http.response_head import SERVER_NAME
-from gateway.http_client.client import OVERLOAD_STATUSES
 from gateway.http_client.documents import (
     SentPart,
     legal_hold_body,
-    parse_error,
     retention_body,
     tagging_body,
 )
-from gateway.http_client.object_writer import Body, ObjectWriter, Query, part_query
+from gateway.http_client.object_writer import ObjectWriter, Query, part_query
 from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
+from gateway.metadata.buckets.replica_state import is_replica, read_replica_state
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import ObjectRecord
 from gateway.operations.objects.encryption import data_key_for_copy_source
 from gateway.operations.objects.lock_headers import BYPASS_GOVERNANCE_HEADER, format_legal_hold
 from gateway.operations.objects.ranges import stream_range
-from gateway.s3.elements import name_of, parse_document
-from gateway.s3.errors import S3Error
+from gateway.operations.objects.versions import VERSION_ID
 from gateway.s3.headers import format_iso8601
 from ops.keeper.replication import requests
+from ops.keeper.replication.remote_bucket import LearnedTraits, RemoteBucket
+from ops.keeper.replication.responses import (
+    AlreadyReplicated,
+    InvalidRequest,
+    RemoteInternalError,
+    RemoteStoreClient,
+    ReplicaRejected,
+    element_text,
+    not_s3_error,
+    require_healthy,
+    require_success,
+)
 from ops.keeper.replication.upload_layout import UploadPart, describe_upload
 from placement.runtime.progress import note_each
 
-_RETRYABLE_STATUSES: Final = frozenset({401, 407, 408, 425, 429})
-_STORE_ERROR_CODES: Final = frozenset(
-    {
-        *("InvalidAccessKeyId", "SignatureDoesNotMatch", "RequestTimeTooSkewed", "NoSuchBucket"),
-        *("AuthorizationHeaderMalformed", "PermanentRedirect", "TemporaryRedirect"),
-    }
-)
-"""Error codes that indicate a problem of the remote store, so that the version is retried soon.
-
-Treating them as rejections would keep old versions from ever reaching a store that assigns its own
-ids.
-"""
-_REJECTION_STATUSES: Final = frozenset({400, 411, 413, 414, 431, 501})
-"""Statuses that reject the version even without an S3 error code.
-
-Any other response without a code probably comes from a proxy, a login page or a maintenance page.
-"""
 _DELETED_ERROR_CODES: Final = frozenset({"NoSuchKey", "NoSuchVersion", "MethodNotAllowed"})
 """Error codes for modifying a remote version that was deleted or is behind a delete marker."""
 _PART_RETRY_DELAYS_SECONDS: Final = (1.0, 4.0, 16.0)
 """The delays before each retry of a part, so that one failure does not restart the upload."""
+_SSE_RETRY_SECONDS: Final = 900.0
 OnUploadStarted = Callable[[str], Awaitable[None]]
-
-
-class ReplicaRejected(Exception):
-    """The remote store rejected this version but may accept others. `code` is its error code."""
-
-    def __init__(self, message: str, code: str = "") -> None:
-        super().__init__(message)
-        self.code = code
-
-
-class RemoteOverloaded(RemoteRequestError):
-    """The remote store asked for fewer requests."""
-
-
-class RemoteInternalError(RemoteRequestError):
-    """The remote store returned 500, which may concern only this version."""
-
-
-class _InvalidRequest(ReplicaRejected):
-    """The remote store returned InvalidRequest, for example for a part without a checksum."""
-
-
-class _AlreadyReplicated(ReplicaRejected):
-    """The remote store already has this version, because an earlier response was lost.
-
-    Requests that modify a version are unconditional, so for them this is an ordinary rejection.
-    """
-
-
-class RemoteStoreClient(Protocol):
-    """A client of a remote S3 store, as implemented by `gateway.http_client.s3_client.S3Client`."""
-
-    async def request(
-        self,
-        method: str,
-        bucket: str,
-        key: str = "",
-        query: Query = (),
-        headers: Mapping[str, str] | None = None,
-        body: Body = b"",
-        size_bytes: int = 0,
-    ) -> RemoteResponse:
-        """Send one S3 request. Raises RemoteRequestError if there is no response."""
-        ...
-
-    def close(self) -> None: ...
 
 
 class ReplicaSender:
     """Sends object versions to one bucket of a remote store."""
 
-    def __init__(self, context: Context, store: RemoteStoreClient, bucket: str) -> None:
+    def __init__(
+        self,
+        context: Context,
+        store: RemoteStoreClient,
+        bucket: str,
+        traits: LearnedTraits | None = None,
+    ) -> None:
         self._context = context
         self._store = store
         self._bucket = bucket
+        self.remote = RemoteBucket(store, bucket, traits or LearnedTraits())
         self.sent_bytes = 0
         self._wants_checksums = False
 
@@ -122,88 +79,150 @@ class ReplicaSender:
         """
         record, parts = await describe_upload(self._context, self._record_to_replicate(version))
         writer = self._object_writer(version.key)
-        with contextlib.suppress(_AlreadyReplicated):
+
+        async def upload(encryption: Mapping[str, str]) -> RemoteResponse:
+            headers = {**requests.headers_of_object(record, rule), **encryption}
+            if parts:
+                return await self._send_parts(record, parts, writer, headers, on_upload)
+            headers |= requests.single_part_checksum_headers(record)
+            headers |= requests.replica_header(record)
+            return await self._send_bytes(record, writer, (), headers, 0, record.size_bytes)
+
+        try:
             if record.delete_marker:
                 done = await writer.delete((), requests.replica_header(record))
                 if done.status != HTTPStatus.NO_CONTENT:
-                    raise _not_s3_error(done)
-            elif parts:
-                await self._send_parts(record, parts, writer, rule, on_upload)
+                    raise not_s3_error(done)
+            elif (
+                requests.is_encrypted_at_rest(record)
+                and not (await self.remote.describe()).is_ostraka
+            ):
+                done = await self._upload_encrypted(upload)
             else:
-                headers = {
-                    **requests.headers_of_object(record, rule),
-                    **requests.single_part_checksum_headers(record),
-                    **requests.replica_header(record),
-                }
-                await self._send_bytes(record, writer, (), headers, 0, record.size_bytes)
-            return True
-        return False
+                done = await upload({})
+        except AlreadyReplicated:
+            return False
+        self.remote.traits.drops_version_ids = done.headers.get(VERSION_ID) in (None, "null")
+        return True
+
+    async def _upload_encrypted(
+        self, upload: Callable[[Mapping[str, str]], Awaitable[RemoteResponse]]
+    ) -> RemoteResponse:
+        """Upload with SSE-S3 if the bucket would store plain text, unless the store rejects that.
+
+        Other buckets are not asked, because the header would override their own key.
+        """
+        traits, now = self.remote.traits, self._context.clock.monotonic()
+        if await self.remote.encrypts_by_default() is False and now >= traits.sse_rejected_until:
+            try:
+                done = await upload({requests.ENCRYPTION_HEADER: EncryptionKind.SSE_S3.value})
+            except RemoteInternalError:  # It may be transient, so the next object asks again.
+                done = await upload({})
+            except ReplicaRejected:
+                done = await upload({})
+                traits.sse_rejected_until = now + _SSE_RETRY_SECONDS
+        else:
+            done = await upload({})
+            traits.encrypts_by_default = requests.ENCRYPTION_HEADER in done.headers
+        traits.stores_plaintext = requests.ENCRYPTION_HEADER not in done.headers
+        return done
+
+    async def is_shown(self, version: ObjectEntry) -> bool:
+        """Return whether the remote key's current version is known to equal this one."""
+        record, _ = await describe_upload(self._context, version.record)
+        return await self.remote.shows(version.key, record)
+
+    async def make_current(
+        self, version: ObjectEntry, rule: ReplicationRule, on_upload: OnUploadStarted
+    ) -> None:
+        """Send a promoted version as a new one, unless the remote store shows it already."""
+        if await self.is_shown(version):
+            return
+        record = version.record
+        copy = msgspec.structs.replace(
+            record,
+            version_id=requests.promoted_version_id(
+                record, read_replica_state(record).promoted_order
+            ),
+            # Lifecycle rules count a version's age from the time of its successor.
+            modified_ms=self._context.clock.now_ms(),
+        )
+        await self.send(msgspec.structs.replace(version, record=copy), rule, on_upload)
+        if requests.has_long_tags(record):
+            await self.update_attributes(version, {Attribute.TAGS}, is_current=True)
 
     async def abort_upload(self, key: str, upload_id: str) -> None:
         """Abort a remote multipart upload if it still exists. Raises RemoteRequestError."""
         unchecked = ObjectWriter(self._store.request, self._bucket, key)
-        _require_healthy(await unchecked.abort_upload(upload_id))
+        require_healthy(await unchecked.abort_upload(upload_id))
 
-    async def preserves_version_ids(self) -> bool:
-        """Return whether the remote store preserves version ids. Raises RemoteRequestError."""
-        response = await self._store.request("HEAD", self._bucket)
-        _require_healthy(response)
-        if response.status == HTTPStatus.NOT_FOUND:
-            raise _not_s3_error(response)
-        # Check both headers, because many proxies replace the Server header.
-        return REPLICA_HEADER in response.headers or response.headers.get("server") == SERVER_NAME
-
-    async def update_tags_and_lock(
-        self, version: ObjectEntry, *, is_current: bool, may_end_retention: bool
+    async def update_attributes(
+        self,
+        version: ObjectEntry,
+        attributes: Set[Attribute],
+        *,
+        is_current: bool,
+        may_end_retention: bool = False,
+        adds_missing: bool = False,
     ) -> None:
-        """Send the tags, retention and legal hold of a version that is already replicated.
+        """Send some attributes of a version that is already replicated.
 
         In a store that assigns its own ids, only the current version is updated.
         `may_end_retention` allows shortening the remote retention, which may have come from here.
-        Otherwise it is the remote bucket's own, and stays. Raises the same errors as `send`.
+        Otherwise it is the remote bucket's own, and stays. `adds_missing` also sends the attributes
+        that the remote version may lack. Raises the same errors as `send`.
         """
-        record, key = self._record_to_replicate(version), version.key
-        query: Query = (("versionId", format_version_id(requests.replica_version_id(record))),)
-        found = await self._head(key, query)
-        if found.status >= 300 and not await self.preserves_version_ids():
-            if not is_current:
-                return
-            query = ()
-            found = await self._head(key, query)
-        bypass_governance = may_end_retention and requests.needs_governance_bypass(
-            found.headers, record.retention, self._context.clock.machine_ms()
-        )
-        try:
-            await self._put_tags_and_lock(record, key, query, bypass_governance=bypass_governance)
-        except ReplicaRejected as rejection:
-            # A HEAD response has no body, so only this error shows whether the version was deleted.
-            if found.status < 300 or rejection.code not in _DELETED_ERROR_CODES:
-                raise
+        record, now_ms = self._record_to_replicate(version), self._context.clock.machine_ms()
+        for version_id, found in await self._find_copies(version, is_current=is_current):
+            bypass = may_end_retention and requests.needs_governance_bypass(
+                found.headers, record.retention, now_ms
+            )
+            missing = requests.missing_attributes(record, found.headers, now_ms)
+            try:
+                # The legal hold sorts first, so that no rejected attribute keeps it back.
+                for each in sorted(attributes | missing if adds_missing else attributes):
+                    await self._put_attribute(record, version.key, version_id, each, bypass=bypass)
+            except ReplicaRejected as rejection:
+                # A HEAD response has no body, so only this error shows that the version was deleted.
+                if found.status < 300 or rejection.code not in _DELETED_ERROR_CODES:
+                    raise
 
-    async def _head(self, key: str, query: Query) -> RemoteResponse:
-        found = await self._store.request("HEAD", self._bucket, key, query)
-        _require_healthy(found)
-        if found.status < 300 and "etag" not in found.headers:
-            raise _not_s3_error(found)
-        return found
+    async def _find_copies(
+        self, version: ObjectEntry, *, is_current: bool
+    ) -> list[tuple[str, RemoteResponse]]:
+        """Return the remote ids of a version ("" for the current one) and their HEAD responses."""
+        record, key, remote = version.record, version.key, self.remote
+        own = format_version_id(requests.replica_version_id(record))
+        found = await remote.head(key, own)
+        if found.status >= 300 and not await remote.preserves_version_ids():
+            return [("", await remote.head(key))] if is_current else []
+        if found.status >= 300 and is_replica(record):
+            own = await remote.find_version(key, record) or own
+            found = await remote.head(key, own)
+        copies = [(own, found)]
+        if order := read_replica_state(record).promoted_order:
+            promoted = format_version_id(requests.promoted_version_id(record, order))
+            copies.append((promoted, await remote.head(key, promoted)))
+        return copies
 
-    async def _put_tags_and_lock(
-        self, record: ObjectRecord, key: str, query: Query, *, bypass_governance: bool
+    async def _put_attribute(
+        self, record: ObjectRecord, key: str, version: str, attribute: Attribute, *, bypass: bool
     ) -> None:
-        """Write the remote version's tags, retention and legal hold."""
-        writer = self._object_writer(key)
-        if record.tags:
-            await writer.put_attribute("tagging", query, tagging_body(record.tags), {})
-        else:
-            await writer.delete((("tagging", ""), *query), {})
-        if record.retention is not None or bypass_governance:
-            headers = {BYPASS_GOVERNANCE_HEADER: "true"} if bypass_governance else {}
-            mode, until_ms = record.retention or ("", 0)
-            body = retention_body(mode, format_iso8601(until_ms))
-            await writer.put_attribute("retention", query, body, headers)
-        if record.hold is not None:
-            body = legal_hold_body(format_legal_hold(hold=record.legal_hold))
-            await writer.put_attribute("legal-hold", query, body, {})
+        writer, query = self._object_writer(key), requests.version_query(version)
+        headers = {CHANGED_HEADER: str(read_replica_state(record).changed_ms.get(attribute, 0))}
+        match attribute:
+            case Attribute.TAGS if record.tags:
+                await writer.put_attribute(attribute, query, tagging_body(record.tags), headers)
+            case Attribute.TAGS:
+                await writer.delete(((attribute, ""), *query), headers)
+            case Attribute.RETENTION if record.retention is not None or bypass:
+                headers |= {BYPASS_GOVERNANCE_HEADER: "true"} if bypass else {}
+                mode, until_ms = record.retention or ("", 0)
+                body = retention_body(mode, format_iso8601(until_ms))
+                await writer.put_attribute(attribute, query, body, headers)
+            case Attribute.LEGAL_HOLD if record.hold is not None:
+                body = legal_hold_body(format_legal_hold(hold=record.legal_hold))
+                await writer.put_attribute(attribute, query, body, headers)
 
     def _record_to_replicate(self, version: ObjectEntry) -> ObjectRecord:
         return requests.without_past_retention(version.record, self._context.clock.machine_ms())
@@ -213,39 +232,42 @@ class ReplicaSender:
         record: ObjectRecord,
         parts: Sequence[UploadPart],
         writer: ObjectWriter,
-        rule: ReplicationRule,
+        object_headers: Mapping[str, str],
         on_upload: OnUploadStarted,
-    ) -> None:
+    ) -> RemoteResponse:
         force_checksums = self._wants_checksums
         try:
-            await self._send_upload(
-                record, parts, writer, rule, on_upload, force_checksums=force_checksums
+            done = await self._send_upload(
+                record, parts, writer, object_headers, on_upload, force_checksums=force_checksums
             )
-        except _InvalidRequest:
+        except InvalidRequest:
             if force_checksums or requests.is_locked(record):
                 raise
             # A bucket with a default retention requires part checksums, which only a rejected part
             # reveals.
-            await self._send_upload(record, parts, writer, rule, on_upload, force_checksums=True)
+            done = await self._send_upload(
+                record, parts, writer, object_headers, on_upload, force_checksums=True
+            )
             self._wants_checksums = True
+        return done
 
     async def _send_upload(
         self,
         record: ObjectRecord,
         parts: Sequence[UploadPart],
         writer: ObjectWriter,
-        rule: ReplicationRule,
+        object_headers: Mapping[str, str],
         on_upload: OnUploadStarted,
         *,
         force_checksums: bool,
-    ) -> None:
+    ) -> RemoteResponse:
         """Send the object as one multipart upload, optionally with checksums on all parts."""
         headers = {
-            **requests.headers_of_object(record, rule),
+            **object_headers,
             **requests.multipart_checksum_headers(record, force_checksums=force_checksums),
         }
         begun = await writer.create_upload(headers)
-        upload_id = _element_text(begun, "InitiateMultipartUploadResult", "UploadId")
+        upload_id = element_text(begun, "InitiateMultipartUploadResult", "UploadId")
         try:
             await on_upload(upload_id)
             sent, offset = [], 0
@@ -259,17 +281,19 @@ class ReplicaSender:
                         self._send_bytes, record, writer, query, headers, offset, part.size_bytes
                     )
                 )
-                is_encrypted = "x-amz-server-side-encryption" in response.headers
+                is_encrypted = requests.ENCRYPTION_HEADER in response.headers
                 sent.append(SentPart(part.number, response.headers["etag"], checksum, is_encrypted))
                 offset += part.size_bytes
             if not requests.etags_match(record, sent):
                 raise ReplicaRejected("the remote store computed different ETags for the parts")
             done = await writer.complete_upload(upload_id, sent, requests.replica_header(record))
-            _element_text(done, "CompleteMultipartUploadResult", "ETag")
+            element_text(done, "CompleteMultipartUploadResult", "ETag")
         except Exception:  # not on cancellation, which must not wait for the remote store
             with contextlib.suppress(RemoteRequestError):
                 await self.abort_upload(writer.key, upload_id)
             raise
+        # Some stores name the encryption only when the upload begins.
+        return done._replace(headers=begun.headers | done.headers)
 
     async def _retry_part(self, send: Callable[[], Awaitable[RemoteResponse]]) -> RemoteResponse:
         for seconds in _PART_RETRY_DELAYS_SECONDS:
@@ -292,67 +316,14 @@ class ReplicaSender:
         pieces = (piece async for group in note_each(stream.chunks()) for piece in group)
         response = await writer.put(headers, pieces, size_bytes, query)
         if "etag" not in response.headers:
-            raise _not_s3_error(response)
+            raise not_s3_error(response)
         self.sent_bytes += size_bytes
         return response
 
     def _object_writer(self, key: str) -> ObjectWriter:
         async def send(*request: Any) -> RemoteResponse:
             response = await self._store.request(*request)
-            _require_success(response)
+            require_success(response)
             return response
 
         return ObjectWriter(send, self._bucket, key)
-
-
-def _require_healthy(response: RemoteResponse) -> None:
-    is_unable = response.status >= 500 and response.status != HTTPStatus.NOT_IMPLEMENTED
-    is_elsewhere = 300 <= response.status < 400
-    if is_unable or is_elsewhere or response.status in _RETRYABLE_STATUSES:
-        code, _ = parse_error(response.body)
-        kind = RemoteOverloaded if response.status in OVERLOAD_STATUSES else RemoteRequestError
-        kind = RemoteInternalError if response.status == HTTPStatus.INTERNAL_SERVER_ERROR else kind
-        raise kind(f"the remote store returned {response.status} {code}".strip())
-
-
-def _require_success(response: RemoteResponse) -> None:
-    """Raise ReplicaRejected or RemoteRequestError unless the response is a success."""
-    _require_healthy(response)
-    if response.status == HTTPStatus.PRECONDITION_FAILED:  # the only condition is `REPLICA_HEADER`
-        raise _AlreadyReplicated(f"the remote store returned {response.status}")
-    if not 200 <= response.status < 300:
-        code, _ = parse_error(response.body)
-        if not code and response.status not in _REJECTION_STATUSES:
-            raise _not_s3_error(response)
-        message = f"the remote store returned {response.status} {code}".strip()
-        if code in _STORE_ERROR_CODES:
-            raise RemoteRequestError(message)
-        raise (_InvalidRequest if code == "InvalidRequest" else ReplicaRejected)(message, code)
-
-
-def _not_s3_error(response: RemoteResponse) -> RemoteRequestError:
-    return RemoteRequestError(
-        f"the remote store returned {response.status}, but not as an S3 response"
-    )
-
-
-def _element_text(response: RemoteResponse, root: str, name: str) -> str:
-    """Return the text of the element `name` in an XML response.
-
-    A 200 response can still hold an error (S3 API Reference, CompleteMultipartUpload).
-    """
-    try:
-        tree = parse_document(response.body, root)
-    except S3Error as error:
-        code, _ = parse_error(response.body)
-        if not code:
-            raise _not_s3_error(response) from error
-        if code in ("InternalError", "ServiceUnavailable", "SlowDown"):
-            raise RemoteRequestError(f"the remote store returned {code}") from error
-        raise ReplicaRejected(
-            f"the remote store returned {code} instead of a {root}", code
-        ) from error
-    for child in tree:
-        if name_of(child) == name:
-            return child.text or ""
-    raise ReplicaRejected(f"the remote store returned a {root} without {name}")

@@ -47,6 +47,7 @@ class FakeRemoteStore:
         self.unseen: dict[str, RemoteResponse] = {}
         """The response to every request for a key. HEAD requests get it without the body."""
         self.server = "Ostraka"
+        self.is_versioned = True
         self.kept: dict[str, str] = {}
         """The retention headers that are returned for every object."""
         self.known: set[str] = set()
@@ -89,7 +90,10 @@ class FakeRemoteStore:
             version = "" if replica is None else format_version_id(replica.version_id)
             self.taken.append((method + "".join(f"?{name}" for name, _ in query), key, version))
         status = 204 if method == "DELETE" else 200
-        return RemoteResponse(status, {"server": self.server, "etag": '"e"', **self.kept}, b"")
+        found = {"server": self.server, "etag": '"e"', **self.kept}
+        if method != "HEAD" and version and self.is_versioned:
+            found["x-amz-version-id"] = version
+        return RemoteResponse(status, found, b"")
 
     def close(self) -> None: ...
 

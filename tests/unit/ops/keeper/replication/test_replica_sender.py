@@ -14,7 +14,8 @@ from gateway.domain.replication import ReplicationRule
 from gateway.http_client.s3_client import RemoteResponse
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord, PartRef
-from ops.keeper.replication.sender import ReplicaRejected, ReplicaSender
+from ops.keeper.replication.responses import ReplicaRejected
+from ops.keeper.replication.sender import ReplicaSender
 from placement.buffer import Buffer
 from tests.support.doubles.metadata_doubles import Rig
 
