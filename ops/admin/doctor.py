@@ -37,7 +37,7 @@ _NETWORK_FILESYSTEMS: Final = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "f
 _VOLATILE_FILESYSTEMS: Final = frozenset({"tmpfs", "ramfs"})
 CHECKS: Final = (
     "requests", "drives", "clocks", "etcd", "postgresql", "space", "flush times", "network",
-    "certificates", "versions", "settings",
+    "certificates", "replication", "versions", "settings",
 )  # fmt: skip
 
 
@@ -112,6 +112,9 @@ def applicable_checks(inputs: DoctorInputs) -> tuple[str, ...]:
         absent |= {"etcd", "network", "versions"}
     if not (inputs.database.writers or inputs.database.holds_records):
         absent.add("postgresql")
+    replication = inputs.status.jobs.replication
+    if replication is None or not replication.replicated:
+        absent.add("replication")
     if not inputs.database.responds:
         absent |= {"requests", "drives", "space", "flush times"}
     return tuple(check for check in CHECKS if check not in absent)

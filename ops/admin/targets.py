@@ -5,15 +5,20 @@ from dataclasses import dataclass
 import msgspec
 
 from gateway.domain.notifications import EventFormat, destination_arn, has_uncertain_format
+from gateway.domain.replication import ResyncScope
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import decode_bucket_entry
 from gateway.metadata.buckets.notifications import pack_notifications, unpack_notifications
+from gateway.metadata.buckets.replication import start_backfill
 from gateway.metadata.records import BucketRecord
 from gateway.metadata.settings.destinations import DestinationRecord
 from gateway.metadata.settings.remotes import RemoteRecord
 from gateway.metadata.store import Metadata
 from ops.admin.errors import AdminError
+from ops.admin.feature_support import require_feature_on_running_nodes
+from ops.build import Feature
 from ops.keeper.tolerant_reads import try_decode
+from ops.store.clients import Clients
 from placement.metastore.pages import iter_keys_with_prefix
 
 _PAGE_BUCKETS = 100
@@ -67,6 +72,32 @@ def destination_view(record: DestinationRecord) -> DestinationView:
         bool(record.authorization),
         record.created_ms,
     )
+
+
+class StartedResync(msgspec.Struct, frozen=True):
+    """A resync that has been queued. `destination` is REMOTE/BUCKET."""
+
+    bucket: str
+    destination: str
+
+
+async def start_resync(clients: Clients, bucket: str, destination: str) -> list[StartedResync]:
+    """Resync a bucket to one destination, or to all for "". Raises NoSuchBucket or AdminError."""
+    entry = await clients.metadata.buckets.read_unchecked(bucket)
+    enabled = entry.replication.enabled_destinations if entry.replication else {}
+    chosen = {each: name for each, name in enabled.items() if destination in ("", name)}
+    if not chosen:
+        message = (
+            f"Bucket {bucket} has no enabled replication rule for {destination or 'any destination'}."
+            " `aws s3api get-bucket-replication` shows its rules."
+        )
+        raise AdminError(404, "NoSuchEntity", message, "no_replication_rule", bucket=bucket)
+    # A keeper of an earlier release would run an ordinary scan instead.
+    await require_feature_on_running_nodes(clients, Feature.FINISHED_UPGRADE, "a resync")
+    for each in chosen:
+        queue, now_ms = keys.replication_queue_prefix(entry.bucket_id, each), clients.clock.now_ms()
+        await start_backfill(clients.metastore, queue, bucket, now_ms, ResyncScope.ALL)
+    return [StartedResync(bucket, name) for name in chosen.values()]
 
 
 class RuleFormat(msgspec.Struct, frozen=True):

@@ -303,6 +303,20 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} versions of bucket {{ $labels.bucket }} were rejected by {{ $labels.destination }}"
           runbook_url: ops/runbooks/OstrakaReplicationRefused.md
+      - alert: OstrakaReplicationBehind
+        expr: max by (job, bucket, destination) (ostraka_replication_lag_seconds) > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: replication of bucket {{ $labels.bucket }} to {{ $labels.destination }} is over an hour behind"
+          runbook_url: ops/runbooks/OstrakaReplicationBehind.md
+      - alert: OstrakaReplicationIncomplete
+        expr: max by (job, problem) (ostraka_health_problems{problem=~"replication_not_begun|replication_unreachable|replication_incomplete|replication_skips_encrypted|replication_unversioned"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a replication destination may lack objects ({{ $labels.problem }})"
+          runbook_url: ops/runbooks/OstrakaReplicationIncomplete.md
   - name: ostraka-metadata
     rules:
       - alert: OstrakaMetadataFull

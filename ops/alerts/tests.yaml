@@ -627,6 +627,30 @@ tests:
               summary: 's: 3 versions of bucket b were rejected by far/b'
               runbook_url: ops/runbooks/OstrakaReplicationRefused.md
       - {eval_time: 60m, alertname: OstrakaReplicationRefused}
+  # The first copy cannot begin, so nothing is queued.
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_replication_lag_seconds{job="s",instance="a",bucket="b",destination="far/b"}', values: '0+60x80 0x10'}
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="replication_not_begun",severity="warning"}', values: '1x80 0x10'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: OstrakaReplicationIncomplete}
+      - eval_time: 20m
+        alertname: OstrakaReplicationIncomplete
+        exp_alerts:
+          - exp_labels: {job: 's', problem: 'replication_not_begun', severity: 'warning'}
+            exp_annotations:
+              summary: 's: a replication destination may lack objects (replication_not_begun)'
+              runbook_url: ops/runbooks/OstrakaReplicationIncomplete.md
+      - {eval_time: 60m, alertname: OstrakaReplicationBehind}
+      - eval_time: 70m
+        alertname: OstrakaReplicationBehind
+        exp_alerts:
+          - exp_labels: {job: 's', bucket: 'b', destination: 'far/b', severity: 'warning'}
+            exp_annotations:
+              summary: 's: replication of bucket b to far/b is over an hour behind'
+              runbook_url: ops/runbooks/OstrakaReplicationBehind.md
+      - {eval_time: 85m, alertname: OstrakaReplicationBehind}
+      - {eval_time: 85m, alertname: OstrakaReplicationIncomplete}
   # etcd has no leader. The etcd of another job is ignored.
   - interval: 1m
     input_series:

@@ -172,12 +172,19 @@ TRAFFIC = store_dashboard(
             ),
             graph(
                 title="Replication backlog",
-                description="Versions waiting to be replicated, and versions that the "
-                "destination rejected.",
+                description="Versions waiting to be replicated, versions that the destination "
+                "rejected, and objects that are skipped because they use SSE-KMS or SSE-C.",
                 queries=(
                     _replication_query(STORE.max, "waiting"),
                     _replication_query(STORE.max, "refused", " rejected"),
+                    _replication_query(STORE.max, "skipped", " skipped"),
                 ),
+            ),
+            graph(
+                title="Replication lag",
+                description="Age of the oldest change or scan that waits to be replicated.",
+                queries=(_replication_query(STORE.max, "lag_seconds"),),
+                unit="s",
             ),
         ),
         "Errors": (

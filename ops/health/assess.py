@@ -20,6 +20,7 @@ from ops.health.history_rules import history_problems
 from ops.health.inputs import HealthInputs, ObservedEtcdState
 from ops.health.job_rules import job_problems
 from ops.health.problems import KINDS, Code, Effect
+from ops.health.replication_rules import replication_problems
 from ops.health.result import Health, Problem, Severity, State, Tolerance
 from ops.health.stopping.evidence import gather_stop_evidence
 from ops.health.stopping.machine_rules import machine_problems
@@ -57,6 +58,7 @@ def assess_health(inputs: HealthInputs) -> Health:
         *clock_problems(inputs.clock_offsets),
         *clock_jump_problems(inputs.store_time),
         *ldap_problems(inputs.keeper.ldap),
+        *replication_problems(inputs.keeper.replicated),
         *rotation_problems(inputs),
         *certificate_problems(inputs),
         *version_problems(inputs),

@@ -9,6 +9,7 @@ from ops.keeper.job_status import (
     JobStatuses,
     LdapSyncStatus,
     RepairStatus,
+    ReplicationCounts,
     SweepStatus,
 )
 
@@ -52,6 +53,7 @@ class KeeperFindings:
     reclaimed_early_blobs: int = 0
     bucket_history: BucketHistoryStatus = field(default_factory=BucketHistoryStatus)
     ldap: LdapSyncStatus = field(default_factory=LdapSyncStatus)
+    replicated: tuple[ReplicationCounts, ...] = ()
     stalled_jobs: Mapping[str, JobStatus] = field(default_factory=dict)
 
 
@@ -89,5 +91,6 @@ def keeper_findings_of(jobs: JobStatuses) -> KeeperFindings:
         reclaimed_early_blobs=sweep.reclaimed_early_blobs,
         bucket_history=jobs.bucket_history or BucketHistoryStatus(),
         ldap=jobs.ldap or LdapSyncStatus(),
+        replicated=tuple(jobs.replication.replicated) if jobs.replication else (),
         stalled_jobs={name: job for name, job in jobs.items() if job.stall},
     )

@@ -95,6 +95,16 @@ class Code(StrEnum):
     CERTIFICATE_RELOAD_FAILED = auto()
     CERTIFICATE_EXPIRING = auto()
     BUNDLED_CA_EXPIRED = auto()
+    REPLICATION_NOT_BEGUN = auto()
+    REPLICATION_STUCK = auto()
+    REPLICATION_UNREACHABLE = auto()
+    REPLICATION_BEHIND = auto()
+    REPLICATION_REFUSED = auto()
+    REPLICATION_INCOMPLETE = auto()
+    REPLICATION_SKIPS_ENCRYPTED = auto()
+    REPLICATION_UNVERSIONED = auto()
+    REPLICATION_UNENCRYPTED = auto()
+    REPLICATION_COPYING = auto()
     LDAP_UNAVAILABLE = auto()
     LDAP_USERS_UNVERIFIED = auto()
     LDAP_REMOVALS_HELD = auto()
@@ -162,6 +172,8 @@ _CLOCK_JUMP = ProblemKind(_WARNING, _NONE, "clocks", "OstrakaClockJumped")
 _LAYOUT_FAULT = ProblemKind(_WARNING, _DEGRADED, "drives", "maintenance.md")
 _LAYOUT_NOTE = ProblemKind(_INFO, _NONE, "drives", "maintenance.md")
 _EXPIRY = ProblemKind(_WARNING, _NONE, "certificates", "OstrakaCertificateExpires")
+_REPLICATION_STUCK = ProblemKind(_WARNING, _NONE, "replication", "OstrakaReplicationStuck")
+_REPLICATION_GAP = _REPLICATION_STUCK._replace(runbook="OstrakaReplicationIncomplete")
 _LDAP_FAULT = ProblemKind(_WARNING, _NONE, "settings", "OstrakaLdapSyncFails")
 
 KINDS: Final[dict[str, ProblemKind]] = {
@@ -257,6 +269,16 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.CERTIFICATE_RELOAD_FAILED: _EXPIRY._replace(runbook="OstrakaCertificateReloadFails"),
     Code.CERTIFICATE_EXPIRING: _EXPIRY,
     Code.BUNDLED_CA_EXPIRED: _EXPIRY,
+    Code.REPLICATION_NOT_BEGUN: _REPLICATION_GAP,
+    Code.REPLICATION_STUCK: _REPLICATION_STUCK,
+    Code.REPLICATION_UNREACHABLE: _REPLICATION_GAP,
+    Code.REPLICATION_BEHIND: _REPLICATION_STUCK._replace(runbook="OstrakaReplicationBehind"),
+    Code.REPLICATION_REFUSED: _REPLICATION_STUCK._replace(runbook="OstrakaReplicationRefused"),
+    Code.REPLICATION_INCOMPLETE: _REPLICATION_GAP,
+    Code.REPLICATION_SKIPS_ENCRYPTED: _REPLICATION_GAP,
+    Code.REPLICATION_UNVERSIONED: _REPLICATION_GAP,
+    Code.REPLICATION_UNENCRYPTED: ProblemKind(_INFO, _NONE, "replication", "replication.md"),
+    Code.REPLICATION_COPYING: ProblemKind(_INFO, _NONE, "replication", "replication.md"),
     Code.LDAP_UNAVAILABLE: _LDAP_FAULT,
     Code.LDAP_USERS_UNVERIFIED: _LDAP_FAULT,
     Code.LDAP_REMOVALS_HELD: _LDAP_FAULT,

@@ -346,6 +346,8 @@ def _replication_metrics(replicated: Iterable[ReplicationCounts]) -> Iterator[Me
     gauges = {
         "waiting": "Versions that wait to be replicated.",
         "refused": "Versions that the remote store has rejected. They are retried.",
+        "lag_seconds": "Age of the oldest change or scan that waits to be replicated, or 0.",
+        "skipped": "Current objects that are not replicated because they use SSE-KMS or SSE-C.",
     }
     counters = {
         "sent": "Versions and changes that the remote store accepted, since the keeper started.",

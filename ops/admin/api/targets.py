@@ -11,9 +11,11 @@ from ops.admin.targets import (
     DestinationView,
     RemoteView,
     RuleFormat,
+    StartedResync,
     destination_view,
     remote_view,
     set_rule_format,
+    start_resync,
 )
 from ops.keeper.notifications.brokers.clients import require_client_library
 
@@ -50,6 +52,12 @@ class CreateRemoteRequest(BaseModel, extra="forbid"):
     region: str = REGION_DEFAULT
     account: str = ""
     replace: bool = False
+
+
+class ResyncRequest(BaseModel, extra="forbid"):
+    """The request body that starts a resync. `destination` is REMOTE/BUCKET, or "" for all."""
+
+    destination: str = Field(default="", max_length=400)
 
 
 @router.get("/destinations")
@@ -108,3 +116,10 @@ async def delete_remote(backend: Backend, name: str) -> None:
     """Delete a replication remote."""
     with translate_errors(name=name):
         await backend.clients.metadata.remotes.delete(name)
+
+
+@router.post("/buckets/{name}/replication/resync", status_code=202)
+async def resync_bucket(backend: Backend, name: str, new: ResyncRequest) -> list[StartedResync]:
+    """Start sending a bucket's destinations every version that they lack."""
+    with translate_errors(bucket=name):
+        return await start_resync(backend.clients, name, new.destination)

@@ -96,6 +96,7 @@ for name, group in (
     ("settings", limits.settings_app),
     ("destination", targets.destination_app),
     ("remote", targets.remote_app),
+    ("replication", targets.replication_app),
     ("secrets", rotation.app),
     ("backup", backup.backup_app),
     ("clock", doctor.clock_app),

@@ -1,4 +1,4 @@
-"""`ostraka admin destination` and `remote`: the targets of notifications and replication."""
+"""`ostraka admin destination`, `remote` and `replication`: where events and replicas go."""
 
 from pathlib import Path
 from typing import Annotated, Final
@@ -7,7 +7,7 @@ import typer
 
 from gateway.domain.notifications import EventFormat
 from gateway.metadata.settings.remotes import REGION_DEFAULT
-from ops.admin.targets import DestinationView, RemoteView, RuleFormat
+from ops.admin.targets import DestinationView, RemoteView, RuleFormat, StartedResync
 from ops.cli.admin.options import AdminOptions, Bucket, command, named_resource_path
 from ops.cli.admin.output import print_items
 from placement.runtime.user_files import read_secret_file
@@ -153,3 +153,25 @@ def delete_remote(
 ) -> None:
     """Delete a remote. Rules that still name it replicate nothing."""
     options.delete(_REMOTE_PATH, name)
+
+
+replication_app = typer.Typer(help="Manage the replication of buckets.", no_args_is_help=True)
+
+
+@command(replication_app, "resync")
+def resync_bucket(
+    options: AdminOptions,
+    bucket: Bucket,
+    to: Annotated[
+        str, typer.Option(metavar="REMOTE/BUCKET", help="Resync only this destination.")
+    ] = "",
+) -> None:
+    """Send a bucket's destinations every version that they lack, including replicas.
+
+    The resync runs in the background, and `ostraka admin status` shows it.
+    """
+    path = f"{named_resource_path('/api/v1/buckets', bucket)}/replication/resync"
+    started = options.request(list[StartedResync], "POST", path, {"destination": to})
+    print_items(
+        started, {"bucket": "bucket", "resyncing to": "destination"}, as_json=options.as_json
+    )

@@ -284,6 +284,7 @@ EXAMPLES: Final = {
     " --access-key AKIAEXAMPLE --secret-key-file secret.txt",
     "admin remote list": "ostraka admin remote list",
     "admin remote delete": "ostraka admin remote delete offsite",
+    "admin replication resync": "ostraka admin replication resync photos --to offsite/photos",
     "admin backup create": "ostraka admin backup create /backup/ostraka.tar",
     "admin backup check": "ostraka admin backup check /backup/ostraka.tar",
     "admin backup restore": "ostraka admin backup restore /backup/ostraka.tar /srv/ostraka",
