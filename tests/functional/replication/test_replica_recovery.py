@@ -1,11 +1,14 @@
 """Destinations that are lost, misconfigured or changed, and what status says about them."""
 
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import pytest
+from botocore.exceptions import ClientError
 
+from tests.support.iam_clients import User, client_of, let_changes_arrive, policy
 from tests.support.minio_process import minio_server, needs_minio
 from tests.support.replicated_buckets import name_remote
 from tests.support.store_process import StoreProcess
@@ -162,6 +165,38 @@ def test_version_that_becomes_current_again_does_so_at_the_destination(s3: Any) 
     s3.put_object_tagging(**names, Tagging={"TagSet": TAGS})
     await_completed(s3, "undone")
     assert s3.get_object_tagging(Bucket="follows", Key="k")["TagSet"] == TAGS
+
+
+def test_rewind_supersedes_the_copy_of_an_older_version(store: StoreProcess, s3: Any) -> None:
+    create(s3, "rewound", "mirror")
+    store.admin("bucket", "history", "rewound", "--keep", "1d")
+    replicate(s3, "rewound", "mirror")
+    s3.put_object(Bucket="rewound", Key="k", Body=b"old")
+    newest = s3.put_object(Bucket="rewound", Key="k", Body=b"new")["VersionId"]
+    await_completed(s3, "rewound")
+    then = datetime.now(UTC).isoformat()
+    s3.delete_object(Bucket="rewound", Key="k", VersionId=newest)
+    eventually(lambda: contents(s3, "mirror") == {"k": b"old"}, SECONDS)
+    store.admin("bucket", "rewind", "rewound", "--to", then)
+    eventually(lambda: contents(s3, "mirror") == {"k": b"new"}, SECONDS)
+
+
+def test_only_a_replicating_key_may_date_a_change(store: StoreProcess, s3: Any) -> None:
+    create(s3, "dated")
+    s3.put_object(Bucket="dated", Key="k")
+    iam = let_changes_arrive(client_of(store, "iam", *store.credentials))
+    user, allowed = User(store, iam, "tagger"), policy("Allow", ["s3:PutObjectTagging"])
+    iam.put_user_policy(UserName=user.name, PolicyName="p", PolicyDocument=allowed)
+    tagger = client_of(store, "s3", user.key, user.secret)
+    headers: dict[str, str] = {}
+    tagger.meta.events.register(
+        "before-call.s3.*", lambda params, **_: params["headers"].update(headers)
+    )
+    tagger.put_object_tagging(Bucket="dated", Key="k", Tagging={"TagSet": TAGS})
+    for time, code in (("1", "AccessDenied"), ("soon", "InvalidArgument")):
+        headers["x-ostraka-changed"] = time
+        with pytest.raises(ClientError, match=code):
+            tagger.put_object_tagging(Bucket="dated", Key="k", Tagging={"TagSet": []})
 
 
 def test_misspelled_destination_is_reported_but_not_degraded(store: StoreProcess, s3: Any) -> None:

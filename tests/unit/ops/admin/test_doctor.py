@@ -13,6 +13,7 @@ from ops.admin import doctor
 from ops.admin.doctor import CHECKS, DoctorInputs, FilesystemInfo, applicable_checks, run_checks
 from ops.admin.doctor_inputs import days_until_certificates_expire
 from ops.health.inputs import EtcdMember, LocalMetadata, ObservedDatabase, ObservedEtcdState
+from ops.keeper.job_status import JobStatuses, ReplicationCounts, ReplicationJobStatus
 from ops.runtime.documentation import page_path
 from placement.runtime.certificates import LoadedCertificate, LoadedFile
 from placement.runtime.system_calls import is_clock_synchronized
@@ -94,14 +95,18 @@ def test_every_page_that_a_check_links_to_exists() -> None:
     named = {t for t in texts if isinstance(t, str) and re.fullmatch(r"Ostraka\w+|[\w-]+\.md", t)}
     assert len(named) > 5
     assert [name for name in named if not page_path(name).is_file()] == []
-    assert len(CHECKS) == 11
+    assert len(CHECKS) == 12
 
 
 def test_only_what_the_store_has_is_checked() -> None:
     assert set(CHECKS) - set(applicable_checks(DoctorInputs(status=drives()))) == {
-        *("etcd", "postgresql", "network", "certificates", "versions")
+        "replication",
+        *("etcd", "postgresql", "network", "certificates", "versions"),
     }
     with_tls = DoctorInputs(**cluster_inputs(), certificates={"/c.pem": 90.0})
+    jobs = JobStatuses(replication=ReplicationJobStatus(replicated=[ReplicationCounts()]))
+    status = msgspec.structs.replace(with_tls.status, jobs=jobs)
+    with_tls = msgspec.structs.replace(with_tls, status=status)
     assert set(CHECKS) - set(applicable_checks(with_tls)) == {"postgresql"}
     with_database = msgspec.structs.replace(with_tls, database=ObservedDatabase(holds_records=True))
     assert applicable_checks(with_database) == CHECKS
