@@ -69,3 +69,12 @@ def parse_error(body: bytes) -> tuple[str, str]:
     code, message = fields.get("Code", ""), fields.get("Message", "")
     # AWS's message for MalformedXML is always the same. Ostraka adds the reason separately.
     return code, fields.get("Reason", message) if code == "MalformedXML" else message
+
+
+def parse_entries(body: bytes, root: str, path: str) -> list[dict[str, str]] | None:
+    """Return the fields of each element at `path`, or None if the body is not a `root` document."""
+    try:
+        found = parse_document(body, root).iterfind(path)
+    except S3Error:
+        return None
+    return [{name_of(child): child.text or "" for child in each} for each in found]

@@ -8,19 +8,16 @@ from http import HTTPStatus
 from typing import NamedTuple
 
 import msgspec
-from lxml import etree
 
 from gateway.domain.replication import DESTINATION_HEADER, REPLICA_HEADER, parse_destination_header
 from gateway.domain.versions import ENABLED, NULL_VERSION, format_version_id
 from gateway.http.response_head import SERVER_NAME
-from gateway.http_client.documents import parse_error
+from gateway.http_client.documents import parse_entries, parse_error
 from gateway.http_client.object_writer import Query
 from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
 from gateway.metadata.buckets.replica_state import is_replica
 from gateway.metadata.records import ObjectRecord
 from gateway.operations.objects.versions import VERSION_ID
-from gateway.s3.elements import parse_document
-from gateway.s3.errors import S3Error
 from gateway.s3.headers import parse_iso8601
 from ops.keeper.replication import requests
 from ops.keeper.replication.responses import (
@@ -92,17 +89,16 @@ class RemoteBucket:
         found = await self.describe()
         if found.is_versioned is not None:
             return found.is_versioned
-        root = await self._get(self._name, (("versioning", ""),), "VersioningConfiguration")
+        root = await self._get(self._name, (("versioning", ""),), "VersioningConfiguration", ".")
         if root is not None:
-            return root.findtext("{*}Status") == ENABLED
+            return root[0].get("Status") == ENABLED
         return False if found.is_ostraka and self.traits.drops_version_ids else None
 
     async def creation_date(self) -> str | None:
-        root = await self._get("", (), "ListAllMyBucketsResult")
-        for each in () if root is None else root.iterfind("{*}Buckets/{*}Bucket"):
-            if each.findtext("{*}Name") == self._name:
-                return each.findtext("{*}CreationDate")
-        return None
+        buckets = await self._get("", (), "ListAllMyBucketsResult", "{*}Buckets/{*}Bucket")
+        return {each.get("Name"): each.get("CreationDate") for each in buckets or ()}.get(
+            self._name
+        )
 
     async def encrypts_by_default(self) -> bool | None:
         traits = self.traits
@@ -149,25 +145,22 @@ class RemoteBucket:
             return listed is not None and record.delete_marker
         # A listing has no metadata, so the date must rule out another version with the same data.
         ours = record.modified_ms // 1000
-        theirs = (parse_iso8601(listed[0].findtext("{*}LastModified", "")) or 0) // 1000
-        return requests.has_etag(record, listed[0].findtext("{*}ETag", "")) and (
+        theirs = (parse_iso8601(listed[0].get("LastModified", "")) or 0) // 1000
+        return requests.has_etag(record, listed[0].get("ETag", "")) and (
             theirs == ours if await self.preserves_version_ids() else theirs >= ours
         )
 
-    async def _list_key(self, key: str) -> "list[etree._Element] | None":
+    async def _list_key(self, key: str) -> list[dict[str, str]] | None:
         query = (("list-type", "2"), ("max-keys", "1"), ("prefix", key))
-        root = await self._get(self._name, query, "ListBucketResult")
-        if root is None:
-            return None
-        return [each for each in root.iterfind("{*}Contents") if each.findtext("{*}Key") == key]
+        listed = await self._get(self._name, query, "ListBucketResult", "{*}Contents")
+        return None if listed is None else [each for each in listed if each.get("Key") == key]
 
-    async def _get(self, bucket: str, query: Query, root: str) -> "etree._Element | None":
+    async def _get(
+        self, bucket: str, query: Query, root: str, path: str
+    ) -> list[dict[str, str]] | None:
         response = await self._store.request("GET", bucket, "", query)
         if bucket:  # Some endpoints serve only buckets.
             require_healthy(response)
             if (code := parse_error(response.body)[0]) in STORE_ERROR_CODES:
                 raise RemoteRequestError(f"the remote store returned {response.status} {code}")
-        try:
-            return parse_document(response.body, root)
-        except S3Error:  # an error document, or a store that ignores the query
-            return None
+        return parse_entries(response.body, root, path)
