@@ -4,7 +4,7 @@ import select
 import socket
 import time
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from itertools import islice
 from urllib.parse import urlsplit
@@ -13,12 +13,17 @@ from tests.bench._load import Signer, Target
 
 
 def encode_request(
-    target: Target, method: str, path: str, query: str = "", body: bytes = b""
+    target: Target,
+    method: str,
+    path: str,
+    query: str = "",
+    body: bytes = b"",
+    more: Mapping[str, str] = {},
 ) -> bytes:
     """Return the bytes of a signed request, which stays valid for fifteen minutes."""
     headers = {"Host": urlsplit(target.endpoint).netloc}
     if target.access_key:
-        headers |= Signer(target).headers(method, path, query)
+        headers |= Signer(target).headers(method, path, query, more=more)
     if method == "PUT":
         headers["Content-Length"] = str(len(body))
     lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())

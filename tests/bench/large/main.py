@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from tests.bench.large import comparisons, costs, jobs, recovery, usage
+from tests.bench.large import comparisons, costs, jobs, optional_jobs, recovery, usage
 from tests.bench.large.cluster import ClusterStore
 from tests.bench.large.comparisons import SIZE_RATIO, Reading, Turns, Workload
 from tests.bench.large.preparation import prepare
@@ -50,6 +50,9 @@ JOBS: dict[str, Callable[[Store], Iterator[Figure]]] = {
     "inventory": jobs.run_inventory,
     "notifications": jobs.run_notifications,
     "rewind": jobs.run_rewind,
+    "replication": optional_jobs.run_replication_backfill,
+    "reencoding": optional_jobs.run_reencoding,
+    "ldap": optional_jobs.run_ldap_check,
     "moves": jobs.run_shard_moves,
     "backup": recovery.run_backup_and_restore,
     "metadata": recovery.run_rebuild_from_drives,

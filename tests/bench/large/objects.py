@@ -4,7 +4,7 @@ import hashlib
 import random
 import re
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import closing
 from typing import Any
 
@@ -50,10 +50,19 @@ def send(store: Store, requests: Iterable[bytes]) -> None:
         raise BenchmarkFailed(f"requests failed. The responses by status: {dict(statuses)}")
 
 
-def put(store: Store, numbers: Iterable[int], size_bytes: int = OBJECT_SIZE_BYTES) -> None:
+def put(
+    store: Store,
+    numbers: Iterable[int],
+    size_bytes: int = OBJECT_SIZE_BYTES,
+    headers: Mapping[str, str] = {},
+) -> None:
     paths_and_bodies = ((f"/{BUCKET}/{key_of(n)}", body_of(n, size_bytes)) for n in numbers)
     send(
-        store, (encode_request(store.s3, "PUT", path, "", body) for path, body in paths_and_bodies)
+        store,
+        (
+            encode_request(store.s3, "PUT", path, "", body, headers)
+            for path, body in paths_and_bodies
+        ),
     )
 
 
@@ -69,11 +78,13 @@ def fill(store: Store) -> None:
             reported_at, reported = time.monotonic(), end
 
 
-def put_extra(store: Store, count: int, size_bytes: int = OBJECT_SIZE_BYTES) -> range:
+def put_extra(
+    store: Store, count: int, size_bytes: int = OBJECT_SIZE_BYTES, headers: Mapping[str, str] = {}
+) -> range:
     """Write new objects beyond the store's size, and return their numbers."""
     first = store.size + store.state.extra
     store.save(extra=store.state.extra + count, is_tidy=False)
-    put(store, numbers := range(first, first + count), size_bytes)
+    put(store, numbers := range(first, first + count), size_bytes, headers)
     return numbers
 
 
@@ -86,11 +97,11 @@ def delete_extra(store: Store) -> None:
     store.save(extra=0)
 
 
-def verify_bytes(store: Store, numbers: Iterable[int]) -> None:
+def verify_bytes(store: Store, numbers: Iterable[int], size_bytes: int = OBJECT_SIZE_BYTES) -> None:
     with closing(store.s3.connect()) as connection:
         for number in numbers:
             path = f"/{BUCKET}/{key_of(number)}"
-            if request(connection, Signer(store.s3), "GET", path) != body_of(number):
+            if request(connection, Signer(store.s3), "GET", path) != body_of(number, size_bytes):
                 raise BenchmarkFailed(f"{path} has the wrong content")
 
 

@@ -5,15 +5,19 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 
+from msgspec.structs import replace
+
 from gateway.metadata import keys
+from gateway.metadata.records import BucketRecord, decode, encode
 from ops.admin.status import StatusResponse
 from ops.health.result import State
-from placement.metastore.interface import Metastore, Range, prefix_end
+from placement.metastore.interface import Metastore, Put, Range, prefix_end
 from placement.metastore.pages import has_keys
+from placement.metastore.writes import write_if_unchanged
 from tests.bench.large import objects, usage
 from tests.bench.large.objects import BUCKET
 from tests.bench.large.spare_drive import remove_spare_drive
-from tests.bench.large.store import Store
+from tests.bench.large.store import BenchmarkFailed, Store
 
 REPORTS_BUCKET = "reports"
 RULE_NOT_DUE = {"ID": "not-due", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 3650}}
@@ -92,17 +96,36 @@ def end_history(store: Store) -> None:
     store.save(has_history=False)
 
 
+async def _reset_versioning_and_scheme(metastore: Metastore) -> None:
+    """Edit the bucket's record, because S3 can only suspend versioning.
+
+    No step writes objects while versioning is on, so the bucket has only current null versions.
+    """
+    (kv,) = await metastore.get_many([keys.bucket(BUCKET)])
+    assert kv is not None
+    bucket = decode(BucketRecord, kv.value)
+    for family in (keys.VERSIONS, keys.DELETE_MARKERS):
+        if await has_keys(metastore, family + bucket.bucket_id):
+            raise BenchmarkFailed("the bucket has versions. Delete the store's directory.")
+    plain = replace(bucket, versioning="", scheme=None)
+    if plain != bucket and not await write_if_unchanged(metastore, kv, Put(kv.key, encode(plain))):
+        raise BenchmarkFailed("the bucket's settings were changed by another process")
+
+
 def _reset_buckets(store: Store) -> None:
     with closing(objects.s3_client(store)) as s3:
         for bucket in (BUCKET, REPORTS_BUCKET):
             with suppress(s3.exceptions.BucketAlreadyOwnedByYou):
                 s3.create_bucket(Bucket=bucket)
         s3.put_bucket_notification_configuration(Bucket=BUCKET, NotificationConfiguration={})
+        s3.delete_bucket_replication(Bucket=BUCKET)
         found = s3.list_bucket_inventory_configurations(Bucket=BUCKET)
         for inventory in found.get("InventoryConfigurationList", ()):
             s3.delete_bucket_inventory_configuration(Bucket=BUCKET, Id=inventory["Id"])
         for report in s3.list_objects_v2(Bucket=REPORTS_BUCKET).get("Contents", ()):
             s3.delete_object(Bucket=REPORTS_BUCKET, Key=report["Key"])
+    with store.open_metadata() as call:
+        call(_reset_versioning_and_scheme)
     put_lifecycle_rules(store)
 
 
@@ -119,6 +142,9 @@ def prepare(store: Store) -> None:
         store.start()
         store.adopt_empty_drive()
         confirm_recovery(store)
+        if store.state.has_ldap:
+            store.admin("ldap", "remove")
+            store.save(has_ldap=False)
         store.wait_until_ok()
         if store.state.has_history:
             end_history(store)

@@ -51,6 +51,7 @@ class KeptState(msgspec.Struct):
     has_lost_metadata: bool = False
     has_spare_drive: bool = False
     has_history: bool = False
+    has_ldap: bool = False
 
 
 class Store(ABC):
