@@ -9,7 +9,9 @@ from typing import TypeVar
 from placement.buffer import Buffer
 from placement.ids import DriveId
 from storage_node.drive.budget.turn_queue import NO_POSITION, DiskPosition
+from storage_node.drive.budget.turns import STEP_SECONDS_MAX
 from storage_node.drive.key_queries import preload_entries
+from storage_node.drive.shard_outcomes import make_shard_info
 from storage_node.formats.segment_record import record_size_bytes, shard_key
 from storage_node.interface import (
     CommitShardRequest,
@@ -87,14 +89,49 @@ class BackgroundRequests:
         async def stat_on(
             drive: DriveId, wanted: list[tuple[DriveId, ShardId]]
         ) -> Sequence[ShardInfo | ShardOutcome]:
-            return await self._run_in_disk_order(
-                drive, wanted, lambda one: one[1], stat_one, reads_whole=verify
+            found = {} if verify else await self._stat_in_segments(drive, [s for _, s in wanted])
+            left = [one for one in wanted if one[1] not in found]
+            others = iter(
+                await self._run_in_disk_order(
+                    drive, left, lambda one: one[1], stat_one, reads_whole=verify
+                )
             )
+            return [found[shard] if shard in found else next(others) for _, shard in wanted]
 
         with preload_entries(self._node.drives, shards):
             return await self._run_per_drive(
                 shards, lambda s: s[0], stat_on, ShardOutcome.DRIVE_FAILED
             )
+
+    async def _stat_in_segments(
+        self, drive_id: DriveId, shards: Sequence[ShardId]
+    ) -> dict[ShardId, ShardInfo]:
+        """Describe the shards that are in segments, many per turn, up to the first unreadable one."""
+        found: dict[ShardId, ShardInfo] = {}
+        if len(shards) == 1 or (drive := self._node.drives.get(drive_id)) is None:
+            return found
+        entries = [(shard, drive.find(shard_key(shard.blob, shard.index))) for shard in shards]
+        pending = [(shard, entry) for shard, entry in entries if entry and entry.segment]
+        pending.sort(key=lambda one: (one[1].segment, one[1].offset))
+        while pending:
+            position = pending[0][1].segment, pending[0][1].offset
+            async with self._budget.acquire_turn(drive_id, self._priority, position):
+                if drive.health.has_failed:
+                    break
+                envelopes = await drive.reader.read_envelopes(pending, self._start_time_slice())
+            if not envelopes:
+                break
+            for (shard, entry), envelope in zip(pending, envelopes, strict=False):
+                key = shard_key(shard.blob, shard.index)
+                found[shard] = make_shard_info(drive, key, entry, envelope)
+            pending = pending[len(envelopes) :]
+        return found
+
+    def _start_time_slice(self) -> Callable[[], bool]:
+        """Return a check for the end of a step. Unlike the event loop's time, it works in a thread."""
+        now = self._node.clock.monotonic
+        until = now() + STEP_SECONDS_MAX
+        return lambda: now() >= until
 
     async def put(
         self, shards: Sequence[PutShardRequest], payload: memoryview

@@ -407,6 +407,10 @@ class Node:
         task.add_done_callback(self._tasks.discard)
         return await asyncio.shield(task)
 
+    @property
+    def clock(self) -> Clock:
+        return self._clock
+
     # -- Reading --
 
     async def get(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | ShardOutcome, ...]:

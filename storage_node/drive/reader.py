@@ -1,7 +1,10 @@
 """Reads shards from a drive: inline if they are in the page cache, otherwise in a thread."""
 
-from collections.abc import Callable
+import os
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
+from itertools import groupby
 from typing import TypeVar
 
 from placement.buffer import Buffer, FileRange
@@ -11,7 +14,7 @@ from storage_node.drive.health import DriveHealth
 from storage_node.drive.segments import segment_path
 from storage_node.formats.layout import shard_file_path
 from storage_node.index.index import IndexEntry
-from storage_node.index.shard_location import Pread, locate_span, read_envelope
+from storage_node.index.shard_location import Pread, ShardMismatch, locate_span, read_envelope
 from storage_node.interface import ShardId
 from storage_node.io.blocking_calls import BlockingCallRunner
 from storage_node.io.fd_cache import FdCache
@@ -109,6 +112,44 @@ class ShardReader:
         return await self._read_file(
             self.path_of(shard, entry), lambda pread: read_envelope(shard, entry, pread)
         )
+
+    async def read_envelopes(
+        self, shards: Sequence[tuple[ShardId, IndexEntry]], is_time_up: Callable[[], bool]
+    ) -> list[bytes]:
+        """Return the envelopes of the first shards, until the time is up or one is unreadable.
+
+        From the first cache miss on, one thread reads them all, because a call to a thread costs
+        more CPU time than a read from an SSD. Use `read_envelope` to learn why a shard is unreadable.
+        """
+        found: list[bytes] = []
+        with suppress(OSError, ShardMismatch):
+            for shard, entry in shards:
+                read = partial(read_envelope, shard, entry)
+                if (envelope := self._read_cached(self.path_of(shard, entry), read)) is None:
+                    work = partial(self._read_uncached_envelopes, shards[len(found) :], is_time_up)
+                    return found + await self._calls("a read", work)
+                found.append(envelope)
+                if is_time_up():
+                    break
+        return found
+
+    def _read_uncached_envelopes(
+        self, shards: Sequence[tuple[ShardId, IndexEntry]], is_time_up: Callable[[], bool]
+    ) -> list[bytes]:
+        found: list[bytes] = []
+        with suppress(OSError, ShardMismatch):
+            for path, in_file in groupby(shards, lambda one: self.path_of(*one)):
+                fd = self._files.open(path, os.O_RDONLY)
+                try:
+                    for shard, entry in in_file:
+                        envelope = read_envelope(shard, entry, partial(self._files.pread, fd))
+                        assert envelope is not None, "a blocking read always returns data"
+                        found.append(envelope)
+                        if is_time_up():
+                            return found
+                finally:
+                    self._files.close(fd)
+        return found
 
     def close(self) -> None:
         self.fds.close()

@@ -2,12 +2,14 @@
 
 import asyncio
 import os
+from unittest.mock import Mock
 
 import pytest
 
 from placement.ids import BlobId, DriveId
 from placement.recovery_speed import RecoverySpeed
 from storage_node.formats.layout import shard_file_path
+from storage_node.formats.segment_record import shard_key
 from storage_node.interface import (
     CommitShardRequest,
     GetShardRequest,
@@ -70,6 +72,38 @@ async def test_blocked_drive_delays_neither_clients_nor_other_drives(tmp_path):
         shards = [(drives[n % 2], ShardId(blob, 0)) for n, blob in enumerate(reversed(blobs))]
         found = [getattr(info, "shard", info) for info in await move.stat(shards)]
         assert found == [s if d == drives[0] else ShardOutcome.MISSING for d, s in shards]
+
+
+@pytest.mark.parametrize(("step_seconds", "expected_calls"), [(60.0, 1), (0.0, 20)])
+async def test_uncached_envelopes_take_one_thread_call_per_step(
+    tmp_path, monkeypatch, step_seconds, expected_calls
+):
+    monkeypatch.setattr("storage_node.background.STEP_SECONDS_MAX", step_seconds)
+    async with served_node(tmp_path, NodeClient) as (client, drives, node):
+        drive, blobs = node.drives[drives[0]], [BlobId(os.urandom(16)) for _ in range(20)]
+        await client.put([one for blob in blobs for one in copies(drives, blob, BODY, 1)], [BODY])
+        shards = [(drive.id, ShardId(blob, 0)) for blob in reversed(blobs)]
+
+        async def read_envelopes(using):
+            return [getattr(one, "envelope", one) for one in await using.stat(shards)]
+
+        expected, job = await read_envelopes(client), client.at_priority(0)
+        monkeypatch.setattr(drive.reader, "_read_cached", lambda *_: None)
+        monkeypatch.setattr(drive.reader, "_calls", calls := Mock(wraps=drive.reader._calls))
+        assert await read_envelopes(job) == expected
+        assert calls.call_count == expected_calls
+
+        damaged = shards[10][1]
+        entry = drive.find(shard_key(damaged.blob, damaged.index))
+        assert entry is not None
+        fd = os.open(drive.reader.path_of(damaged, entry), os.O_WRONLY)
+        os.pwrite(fd, bytes(32), entry.offset)
+        os.close(fd)
+        assert await read_envelopes(job) == [
+            *expected[:10],
+            ShardOutcome.DAMAGED,
+            *expected[11:],
+        ]
 
 
 async def test_node_learns_of_reads_that_bypass_it_and_ignores_probes(tmp_path):

@@ -49,19 +49,20 @@ class OverridingFinder:
 
 def log_header_reads(path: str) -> None:
     from gateway.metadata.keys import SNAPSHOT_PARTS
-    from storage_node.drive.reader import ShardReader
+    from storage_node.drive import reader
     from storage_node.formats.shard import decode_envelope
+    from storage_node.index.shard_location import read_envelope
 
     log = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-    read_envelope = ShardReader.read_envelope
 
-    async def read_and_log(*arguments):
-        envelope = await read_envelope(*arguments)
+    def read_and_log(*arguments):
+        if (envelope := read_envelope(*arguments)) is None:
+            return None
         is_snapshot = decode_envelope(envelope).owner_key.startswith(SNAPSHOT_PARTS)
         os.write(log, SNAPSHOT_HEADER if is_snapshot else OTHER_HEADER)
         return envelope
 
-    ShardReader.read_envelope = read_and_log  # type: ignore[method-assign]
+    vars(reader).update(read_envelope=read_and_log)
 
 
 if __name__ == "__main__":
