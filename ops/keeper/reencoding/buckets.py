@@ -40,7 +40,8 @@ from placement.metastore.pages import iter_writes
 from placement.metastore.writes import write_if_unchanged
 from placement.runtime.progress import note_failure, note_progress
 
-PAGE_RECORDS = 200
+PAGE_RECORDS = 1000
+"""Each page costs a commit of the position, even if none of its objects needs work."""
 PASSES_MAX: Final = 4
 _STEP_SECONDS: Final = 10.0
 """A step starts no further object after this long, so that progress is saved and a cancel is seen."""
