@@ -101,9 +101,9 @@ def run_reencoding(store: Store) -> Iterator[Duration]:
         store.admin("bucket", "scheme", BUCKET, "2+2")
         numbers = objects.put_extra(store, store.size // 1000, CODED_SIZE_BYTES)
         store.admin("bucket", "scheme", BUCKET, "default")
-        began, total = time.monotonic(), store.size + len(numbers)
+        began = time.monotonic()
         store.admin("bucket", "reencode", BUCKET)
-        seconds = time.monotonic() - began
+        seconds, total = time.monotonic() - began, store.size + store.state.extra
         run = json.loads(store.admin("bucket", "reencode", BUCKET, "--show", "--json"))
         if (run["state"], run["objects"], run["checked"]) != ("done", len(numbers), total):
             raise BenchmarkFailed(f"the re-encoding of {len(numbers):,} objects ended as {run}")

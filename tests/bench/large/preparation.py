@@ -125,6 +125,8 @@ def _reset_buckets(store: Store) -> None:
         for report in s3.list_objects_v2(Bucket=REPORTS_BUCKET).get("Contents", ()):
             s3.delete_object(Bucket=REPORTS_BUCKET, Key=report["Key"])
     with store.open_metadata() as call:
+        if call(partial(has_keys, prefix=keys.RUNNING_REENCODINGS)):
+            store.admin("bucket", "reencode", BUCKET, "--cancel")
         call(_reset_versioning_and_scheme)
     put_lifecycle_rules(store)
 
