@@ -126,8 +126,10 @@ class ShardReader:
             for shard, entry in shards:
                 read = partial(read_envelope, shard, entry)
                 if (envelope := self._read_cached(self.path_of(shard, entry), read)) is None:
-                    work = partial(self._read_uncached_envelopes, shards[len(found) :], is_time_up)
-                    return found + await self._calls("a read", work)
+                    return found + await self._calls(
+                        "a read",
+                        lambda: self._read_uncached_envelopes(shards[len(found) :], is_time_up),
+                    )
                 found.append(envelope)
                 if is_time_up():
                     break
