@@ -33,7 +33,7 @@ from gateway.blobs.read.read_budget import ReadBudget
 from gateway.blobs.read.read_latency import ReadLatency
 from gateway.blobs.read.reader import BlobStream, ReadContext
 from gateway.blobs.read.remote_small_reads import RemoteSmallReader
-from gateway.blobs.read.shard_presence import require_shards
+from gateway.blobs.read.shard_presence import check_blobs, require_shards
 from gateway.blobs.topology import Topology
 from gateway.blobs.write.bodies import ReplayingBody, StreamBody
 from gateway.blobs.write.buffers import WriteBuffers
@@ -43,6 +43,7 @@ from gateway.blobs.write.put_and_commit import ShardsAndCommitSender
 from gateway.blobs.write.small_blobs import ShardBatcher, store_small_blob_shards
 from gateway.blobs.write.staged_files import ShardFileWriter
 from gateway.blobs.write.staging import MEMORY_SIZE_BYTES_MAX, StagedBlob, StagedBytes, StagedFiles
+from gateway.domain.imports import DataState
 from gateway.domain.storage.write_plan import WritePlan, check_quorum, is_on_retired_class
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
@@ -368,6 +369,10 @@ class ObjectStore:
     async def require_shards(self, refs: Sequence[BlobRef]) -> None:
         """Raise `BlobDamaged` if any blob has too few shards left, without reading data."""
         await require_shards(refs, self._nodes, self._topology)
+
+    async def check_blobs(self, refs: Sequence[BlobRef]) -> dict[bytes, DataState]:
+        """Return whether each blob has enough shards, by id, without reading data."""
+        return await check_blobs(refs, self._nodes, self._topology)
 
     async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> ResponseStream:
         """Stream the (blob, offset, length) ranges in order, with the first stripes already verified.

@@ -2,11 +2,13 @@
 
 A request with IMPORT_HEADER can replace, change or delete only what an import from the same source
 created. Together with REPLICA_HEADER, which requires the permissions for replication, it creates a
-version with the id, time and position that the version has in the source.
+version with the id, time and position that the version has in the source. A restore instead
+supplies the lost data of any existing version (`gateway.metadata.objects.restores`).
 """
 
 import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Iterable
 from enum import StrEnum
 from hashlib import sha256
 from typing import Final, NamedTuple
@@ -19,13 +21,16 @@ from gateway.domain.tags import Tags
 from gateway.domain.versions import RANDOM_SIZE_BYTES, order_from_version_id
 
 IMPORT_HEADER: Final = "x-ostraka-import"
+CHECK_DATA_HEADER: Final = "x-ostraka-check-data"
+"""Adds the `DataState` of each version to an import's listing."""
 DIGEST_SIZE_BYTES: Final = 8
 LIFECYCLE_MARKER_HEADERS: Final = (("made-by", "lifecycle"),)
 """The stored headers that identify a delete marker as created by a lifecycle rule."""
 _IMPORT_HEADER_PATTERN: Final = re.compile(
     r"source=(?P<source>[0-9a-f]{16})"
     r"(?:;upload=(?P<upload>[0-9a-f]{32}))?"
-    r"(?:;order=(?P<order>[0-9]{1,19})(?P<uuid>;uuid)?;etag=(?P<etag>[\w=-]{0,256}))?",
+    r"(?:;order=(?P<order>[0-9]{1,19})(?P<uuid>;uuid)?;etag=(?P<etag>[\w=-]{0,256})"
+    r"(?P<restore>;restore)?)?",
     re.ASCII,
 )
 _VERSION_ORDER_MAX: Final = 1 << 63
@@ -59,12 +64,32 @@ class ImportRequest(NamedTuple):
     """The parsed header that marks a request as sent by `ostraka import`.
 
     `version` is set if the request creates a version. `upload` identifies the content of a new
-    multipart upload, so that a later run can continue it.
+    multipart upload, so that a later run can continue it. With `is_restore`, `version` exists and
+    has lost its data.
     """
 
     source: bytes
     version: ImportedVersion | None = None
     upload: bytes = b""
+    is_restore: bool = False
+
+
+class DataState(StrEnum):
+    """Whether the drives hold enough shards of a version's data, from best to worst."""
+
+    PRESENT = "present"
+    UNKNOWN = "unknown"
+    """Offline or recovering drives may hold the missing shards."""
+    LOST = "lost"
+    IRREPLACEABLE = "irreplaceable"
+    """The data is lost, and the version has no digest with which to verify a copy."""
+
+
+_DATA_STATES: Final = tuple(DataState)
+
+
+def worst_data_state(states: Iterable[DataState]) -> DataState:
+    return max(states, key=_DATA_STATES.index, default=DataState.PRESENT)
 
 
 class VersionOrigin(StrEnum):
@@ -84,7 +109,7 @@ def format_import_header(request: ImportRequest) -> str:
     if (version := request.version) is not None:
         etag = urlsafe_b64encode(version.etag.encode()).decode()
         text += f";order={version.order}{';uuid' if version.has_uuid else ''};etag={etag}"
-    return text
+    return f"{text};restore" if request.is_restore else text
 
 
 def parse_import_header(text: str, replica: ReplicaVersionStamp | None) -> ImportRequest | None:
@@ -108,7 +133,8 @@ def parse_import_header(text: str, replica: ReplicaVersionStamp | None) -> Impor
         return None
     if not is_consistent or not etag.isprintable():
         return None
-    return request._replace(version=ImportedVersion(*replica, order, has_uuid, etag))
+    version = ImportedVersion(*replica, order, has_uuid, etag)
+    return request._replace(version=version, is_restore=match["restore"] is not None)
 
 
 def tags_and_lock_digest(tags: Tags, retention: Retention | None, is_held: bool) -> bytes:

@@ -8,7 +8,14 @@ from typing import NamedTuple
 from urllib.parse import unquote_plus
 from xml.etree.ElementTree import Element
 
-from gateway.domain.imports import IMPORT_HEADER, ImportRequest, VersionOrigin, format_import_header
+from gateway.domain.imports import (
+    CHECK_DATA_HEADER,
+    IMPORT_HEADER,
+    DataState,
+    ImportRequest,
+    VersionOrigin,
+    format_import_header,
+)
 from gateway.domain.versions import RANDOM_SIZE_BYTES, version_bytes
 from gateway.http_client.object_writer import ObjectWriter
 from ops.importing.pages import group_by_key, items_of, list_pages, listing_options
@@ -22,6 +29,7 @@ class BucketPair(NamedTuple):
     """A bucket in the source, and its `name` in Ostraka.
 
     `source_id` marks the versions that come from that bucket. Earlier runs used `former_ids`.
+    With `checks_data`, listings in Ostraka also check that the drives hold each version's data.
     """
 
     name: str
@@ -29,6 +37,7 @@ class BucketPair(NamedTuple):
     destination: Store
     source_id: bytes
     former_ids: frozenset[bytes] = frozenset()
+    checks_data: bool = False
 
     def import_headers(self, source_id: bytes = b"") -> dict[str, str]:
         """Return the headers that limit a request to the versions imported from `source_id`."""
@@ -89,10 +98,9 @@ async def destination_pages(
     bucket: BucketPair, prefix: str = ""
 ) -> AsyncIterator[list[StoredVersion]]:
     query = [("versions", ""), *listing_options(prefix or bucket.source.prefix)]
+    headers = bucket.import_headers() | ({CHECK_DATA_HEADER: "true"} if bucket.checks_data else {})
     try:
-        async for page in list_pages(
-            bucket.destination, bucket.name, "", query, bucket.import_headers()
-        ):
+        async for page in list_pages(bucket.destination, bucket.name, "", query, headers):
             if page.find("ImportSource") is None:
                 raise ImportFailure("A gateway runs an earlier release of Ostraka. Upgrade it.")
             yield [_parse_stored_version(item, bucket.former_ids) for item in items_of(page)]
@@ -121,4 +129,5 @@ def _parse_stored_version(item: Element, former_ids: frozenset[bytes]) -> Stored
         imported_state=bytes.fromhex(fields.get("imported-state", "")),
         has_new_etag=bool(fields.get("etag")),
         source_id=source_id,
+        data_state=DataState(text) if (text := item.findtext("ImportData")) else None,
     )

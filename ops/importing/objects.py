@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from gateway.domain.imports import DataState
 from ops.importing.deletions import DeletionGuard
 from ops.importing.entries import Entry, Outcome
 from ops.importing.listings import BucketPair, merged_keys, stored_versions_of
@@ -30,19 +31,40 @@ UNLISTED_KEYS: Final = "unlisted keys"
 _QUEUED_KEYS_MAX: Final = 1000
 """Enough keys to keep the workers busy while the next pages are listed."""
 _ACTIONS_NEEDING_REQUESTS: Final = frozenset(
-    {Action.COPY, Action.UPDATE, Action.COMPARE, Action.DELETE, Action.REPORT}
+    {Action.COPY, Action.RESTORE, Action.UPDATE, Action.COMPARE, Action.DELETE, Action.REPORT}
 )
 _REPEAT_ADVICE: Final = "If the source is in use, repeat the import."
 _DIFFERENCE_MESSAGES: Final = {
     Action.COPY: f"It is missing or outdated in Ostraka. {_REPEAT_ADVICE}",
+    Action.RESTORE: "Its data is lost in Ostraka. Repeat the import.",
     Action.UPDATE: f"Its tags or lock differ in Ostraka. {_REPEAT_ADVICE}",
     Action.DELETE: f"It was deleted in the source but not in Ostraka. {_REPEAT_ADVICE}",
 }
 _OUTCOME_BY_ACTION: Final = {
     Action.COPY: Outcome.COPIED,
+    Action.RESTORE: Outcome.COPIED,
     Action.UPDATE: Outcome.UPDATED,
     Action.DELETE: Outcome.DELETED,
 }
+_RESTORE_MESSAGE: Final = (
+    "Data that was lost in Ostraka is copied again, under the same version ids."
+)
+_LOST_WITHOUT_COPY_MESSAGE: Final = (
+    "Its data is lost in Ostraka, and the source does not list it. Import it from another source, "
+    "or delete it in Ostraka."
+)
+_IRREPLACEABLE_MESSAGE: Final = (
+    "Its data is lost in Ostraka, and it has no digest that would prove a copy equal. Delete the "
+    "version there and repeat the import. If it is locked, import it into another bucket."
+)
+_UNKNOWN_DATA_MESSAGE: Final = (
+    "Ostraka cannot confirm that it has the data. Bring its offline drives back or mark them out, "
+    "and repeat the import."
+)
+_UNCHECKED_DATA_MESSAGE: Final = (
+    "A gateway runs an earlier release of Ostraka, which cannot confirm that it has the data. "
+    "Upgrade it, or check with `ostraka admin object lost`."
+)
 _NEW_ETAG_MESSAGE: Final = (
     "It has a new ETag, because the source's cannot be computed from its data."
 )
@@ -72,9 +94,10 @@ _ONLY_CURRENT_VERSION_MESSAGE: Final = (
 async def count_missing(bucket: BucketPair) -> tuple[int, int]:
     """Return the number of versions that remain to be copied, and their size in bytes."""
     count = size_bytes = 0
+    bucket = bucket._replace(checks_data=True)
     async for source, stored in merged_keys(bucket, source_keys(bucket.source)):
         for step in bucket.plan(source, stored):
-            if step.action is Action.COPY and step.source is not None:
+            if step.action in (Action.COPY, Action.RESTORE) and step.source is not None:
                 count, size_bytes = count + 1, size_bytes + step.source.size_bytes
     return count, size_bytes
 
@@ -97,7 +120,8 @@ class ObjectSync:
         """Whether a version failed to copy for a reason that repeating the import may fix."""
         self.stored_bytes = 0
         """The size of the versions in Ostraka that the plan neither replaces nor deletes."""
-        self._bucket = bucket
+        self._bucket = bucket._replace(checks_data=True)
+        self._has_unchecked_data = False
         self._report = report
         self._counts = report.buckets[bucket.name]
         self._transfers = transfers
@@ -268,12 +292,25 @@ class ObjectSync:
                 elif phase is Phase.PLAN:
                     await transfers.dry_run_copy(source, step.stored)
                     await self._check_acl(source)
+            case Step(Action.RESTORE, SourceVersion() as source, StoredVersion() as stored):
+                if phase is not Phase.VERIFY:
+                    await self._restore(step, source, stored)
             case Step(
                 Action.COMPARE | Action.UPDATE, SourceVersion() as source, StoredVersion() as stored
             ):
                 await self._check_acl(source)
                 return await self._sync_tags_and_lock(source, stored)
         return step
+
+    async def _restore(self, step: Step, source: SourceVersion, stored: StoredVersion) -> None:
+        if self._report.phase is Phase.COPY:
+            await self._transfers.copy(source, step)
+        else:
+            await self._transfers.dry_run_copy(source, None)
+        self._report.count_for_summary(Outcome.NOTE, "lost data", _RESTORE_MESSAGE, source.key)
+        compared = await self._perform_step(Step(Action.COMPARE, source, stored))
+        if compared.action is not Action.KEEP:
+            self._report_step(compared._replace(stored=None))
 
     async def _is_step_allowed(self, step: Step) -> bool:
         if step.is_destructive and self._report.phase is Phase.COPY:
@@ -325,10 +362,31 @@ class ObjectSync:
                 )
             )
 
+    def _require_data(self, step: Step) -> Step:
+        """Report a version that stays in Ostraka without evidence of its data. A loss rejects it."""
+        stored, is_kept = step.stored, step.action in (Action.KEEP, Action.UPDATE, Action.IGNORE)
+        if stored is None or stored.is_marker or not is_kept or self._report.phase is Phase.COPY:
+            return step
+        if stored.data_state in (DataState.LOST, DataState.IRREPLACEABLE):
+            reason = _IRREPLACEABLE_MESSAGE if step.source else _LOST_WITHOUT_COPY_MESSAGE
+            return step._replace(action=Action.REJECT, reason=reason)
+        # A client may have deleted its own version while the listing checked it.
+        if stored.data_state is DataState.UNKNOWN and step.action is not Action.IGNORE:
+            self._report.count_for_summary(
+                Outcome.UNVERIFIED, "data", _UNKNOWN_DATA_MESSAGE, stored.key
+            )
+        elif stored.data_state is None and not self._has_unchecked_data:
+            self._has_unchecked_data = True
+            self._report.add_unverifiable_item(
+                CONTENT_ENTRY_KIND, f"{self._bucket.name}: data", _UNCHECKED_DATA_MESSAGE
+            )
+        return step
+
     def _report_step(self, step: Step) -> None:
+        step = self._require_data(step)
         report, counts, action = self._report, self._counts, step.action
         report.progress.compared += 1
-        if step.stored is not None and action not in (Action.COPY, Action.DELETE):
+        if step.stored is not None and action not in (Action.COPY, Action.RESTORE, Action.DELETE):
             self.stored_bytes += step.stored.size_bytes
         if report.phase is Phase.VERIFY and action in _DIFFERENCE_MESSAGES:
             step = step._replace(reason=_DIFFERENCE_MESSAGES[action])
@@ -340,7 +398,7 @@ class ObjectSync:
         elif action in _OUTCOME_BY_ACTION:
             counts.updated += action is Action.UPDATE
             counts.deleted += action is Action.DELETE or step.is_destructive
-            if action is Action.COPY and step.source is not None:
+            if action in (Action.COPY, Action.RESTORE) and step.source is not None:
                 self._record_copy(step.source)
             self._add_report_entry(step, _OUTCOME_BY_ACTION[action])
         elif report.phase is not Phase.COPY:

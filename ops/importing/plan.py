@@ -5,7 +5,7 @@ from enum import Enum, auto
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from gateway.domain.imports import VersionOrigin
+from gateway.domain.imports import DataState, VersionOrigin
 from ops.importing.versions import SourceVersion, StoredVersion, source_state_digest
 
 _VERSION_ORDER_GAP: Final = 1000
@@ -41,6 +41,8 @@ class Action(Enum):
 
     KEEP = auto()
     COPY = auto()
+    RESTORE = auto()
+    """Replace the lost data of the stored version, and then compare its tags and lock."""
     UPDATE = auto()
     """Give the stored version the source's tags and lock."""
     COMPARE = auto()
@@ -80,6 +82,11 @@ def plan_key(source: Sequence[SourceVersion], stored: Sequence[StoredVersion]) -
     state that it once had.
     """
     by_token = {each.token: each for each in stored}
+    if b"" in by_token and all(each.token for each in source):
+        source = [
+            each if each.token in by_token else _match_null_version(each, by_token[b""])
+            for each in source
+        ]
     versions = list({each.token: each for each in reversed(source)}.values())
     matches = {
         each.token: by_token[each.token]
@@ -184,9 +191,21 @@ def is_same_version(version: SourceVersion, stored: StoredVersion) -> bool:
     )
 
 
+def _match_null_version(version: SourceVersion, null: StoredVersion) -> SourceVersion:
+    """Recognize the replica of a client's null version, to which replication has given an id."""
+    is_replica = (
+        null.origin is VersionOrigin.CLIENT
+        and version.order == (null.order or null.modified_ms * 10**6)
+        and is_same_version(version, null)
+    )
+    return version._replace(token=b"", order=None) if is_replica else version
+
+
 def _plan_copied_version(version: SourceVersion, stored: StoredVersion) -> Step:
     if version.is_marker:
         return Step(Action.KEEP, version, stored)
+    if stored.data_state is DataState.LOST:
+        return Step(Action.RESTORE, version, stored)
     if version.headers is None or version.tags is None:
         return Step(Action.COMPARE, version, stored)
     return plan_tags_and_lock(version, stored, source_state_digest(version.headers, version.tags))

@@ -30,7 +30,7 @@ from ops.importing.destination import (
 )
 from ops.importing.entries import Entry, Outcome
 from ops.importing.listings import BucketPair
-from ops.importing.plan import WRITTEN_IN_OSTRAKA, Step
+from ops.importing.plan import WRITTEN_IN_OSTRAKA, Action, Step
 from ops.importing.quotas import QUOTA_ADVICE, ImportedQuota
 from ops.importing.report import Report
 from ops.importing.setting_rules import LOCK
@@ -59,6 +59,10 @@ _ADVICE_BY_ERROR_CODE: Final = {
 }
 _READ_DENIED_ADVICE: Final = (
     "The key needs s3:GetObject, s3:GetObjectVersion and, for SSE-KMS, kms:Decrypt."
+)
+_RESTORE_REJECTED_MESSAGE: Final = (
+    "Its data is lost in Ostraka, and the copy differs in its bytes, parts, checksum or encryption. "
+    "Check the bucket's default encryption, or delete the version in Ostraka. Then repeat the import."
 )
 _MINIO_METADATA_PREFIX: Final = "x-minio-meta-"
 _DROPPED_METADATA_MESSAGE: Final = "S3 has no x-minio-meta-* headers, so they are not copied."
@@ -113,9 +117,10 @@ class Transfers:
         self._checks.add_needed_space(version, replaced.size_bytes if replaced else 0)
 
     async def copy(self, version: SourceVersion, step: Step) -> None:
-        """Copy a version or delete marker, retrying with a workaround after known errors."""
+        """Copy a version, its lost data or a delete marker, retrying with a workaround after known errors."""
         require_valid_version(version, self.features)
-        if step.stored is not None and self.features.is_versioned:
+        is_restore = step.action is Action.RESTORE
+        if step.stored is not None and not is_restore and self.features.is_versioned:
             await self.dry_run_copy(version, step.stored)
             await self.delete(step.stored)
         identity, delays = self._version_id_headers(version, step), list(RETRY_DELAYS_SECONDS[:4])
@@ -145,6 +150,12 @@ class Transfers:
                         Entry("bucket", self._bucket.name, Outcome.NOTE, _OVER_QUOTA_MESSAGE)
                     )
                     await asyncio.sleep(delays.pop(0))  # until every worker knows
+                elif (
+                    is_restore
+                    and failure.status == HTTPStatus.PRECONDITION_FAILED
+                    and not self._is_from_source(failure)
+                ):
+                    raise ImportFailure(_RESTORE_REJECTED_MESSAGE) from None
                 else:
                     raise self._with_clearer_message(failure) from None
 
@@ -322,18 +333,26 @@ class Transfers:
 
     def _version_id_headers(self, version: SourceVersion, step: Step) -> dict[str, str]:
         order, source_id = step.order, step.source_id or self._bucket.source_id
+        is_restore = step.action is Action.RESTORE
+        if is_restore and step.stored is not None:
+            order = step.stored.order
         version_id = make_version_id(order, version.token) if version.token else b""
         stamp = ReplicaVersionStamp(version_id, version.modified_ms)
         has_uuid = is_minio_version_id(version.version_id)
         imported = ImportedVersion(*stamp, order, has_uuid, version.etag)
         return {
             REPLICA_HEADER: format_replica_header(stamp),
-            IMPORT_HEADER: format_import_header(ImportRequest(source_id, imported)),
+            IMPORT_HEADER: format_import_header(
+                ImportRequest(source_id, imported, is_restore=is_restore)
+            ),
         }
+
+    def _is_from_source(self, failure: ImportFailure) -> bool:
+        return str(failure).startswith(self._bucket.source.store.name)
 
     def _with_clearer_message(self, failure: ImportFailure) -> ImportFailure:
         """Replace the errors whose S3 messages would mislead the user."""
-        is_from_source = str(failure).startswith(self._bucket.source.store.name)
+        is_from_source = self._is_from_source(failure)
         if failure.status == HTTPStatus.PRECONDITION_FAILED:
             if is_from_source:
                 return ImportFailure(multipart.CHANGED_IN_SOURCE, is_transient=True)

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote, urlencode
 
 from gateway.domain.encryption import ENCRYPTION_HEADER, KEY_ID_HEADER
-from gateway.domain.imports import VersionOrigin, tags_and_lock_digest
+from gateway.domain.imports import DataState, VersionOrigin, tags_and_lock_digest
 from gateway.domain.tags import Tags
 from gateway.domain.versions import (
     NULL_VERSION,
@@ -83,6 +83,7 @@ class StoredVersion(NamedTuple):
     `version_id` is the id that clients see, and `full_id` the one that locates the record. `etag`
     is the ETag that the version had in its source, which `has_new_etag` says it could not keep.
     `state` is the digest of its tags and lock, and `imported_state` the one that an import gave it.
+    `data_state` is None if the listing did not check the data.
     """
 
     key: str
@@ -99,6 +100,7 @@ class StoredVersion(NamedTuple):
     imported_state: bytes = b""
     has_new_etag: bool = False
     source_id: bytes = b""
+    data_state: DataState | None = None
 
     @property
     def is_unchanged_import(self) -> bool:

@@ -1,12 +1,14 @@
 """Checks that blobs have enough shards, using the drives' indexes instead of reading data."""
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
 
 from gateway.blobs.errors import BlobDamaged, BlobUnavailable
 from gateway.blobs.topology import Topology
+from gateway.domain.imports import DataState
 from gateway.metadata.records import BlobRef
+from placement.cluster_map import DriveState
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
 from storage_node.interface import NodeInterface, ShardInfo
@@ -24,9 +26,24 @@ async def require_shards(
     The error is `BlobUnavailable` if offline drives may hold the rest. Healthy blobs cost one
     request to each node that should hold them.
     """
+    for batch in _split_into_batches(refs):
+        await _ShardSearch(nodes, topology, batch).run()
+
+
+async def check_blobs(
+    refs: Sequence[BlobRef], nodes: Mapping[str, NodeInterface], topology: Topology
+) -> dict[bytes, DataState]:
+    """Return whether each blob has k shards. Offline drives that are marked out count as lost."""
+    states = {ref.blob: DataState.PRESENT for ref in refs}
+    for batch in _split_into_batches(refs):
+        states |= await _ShardSearch(nodes, topology, batch).classify_incomplete()
+    return states
+
+
+def _split_into_batches(refs: Sequence[BlobRef]) -> Iterator[Sequence[BlobRef]]:
     unique = [*{ref.blob: ref for ref in refs if ref.size_bytes}.values()]
     for start in range(0, len(unique), BLOBS_PER_CALL):
-        await _ShardSearch(nodes, topology, unique[start : start + BLOBS_PER_CALL]).run()
+        yield unique[start : start + BLOBS_PER_CALL]
 
 
 class _ShardSearch:
@@ -44,15 +61,34 @@ class _ShardSearch:
         end, their shards may not have been counted.
         """
 
-    async def run(self) -> None:
-        """Raise `BlobDamaged` unless k shards of every blob in the batch are found."""
+    async def _search(self) -> None:
         # Query all nodes twice, because a shard can move between nodes during a pass.
         for names in (self._expected_nodes(), self._nodes, self._nodes):
             await self._query_nodes(names)
             if not self._incomplete:
                 return
-        topology = self._topology
         self._note_offline_drives()
+
+    async def classify_incomplete(self) -> dict[bytes, DataState]:
+        """Return the state of the blobs of which fewer than k shards are found."""
+        await self._search()
+        if not self._incomplete:
+            return {}
+        await self._topology.health.poll()  # a drive may have failed since the last poll
+        self._note_offline_drives()
+        out = {d.drive_id for d in self._topology.map.drives if d.state is DriveState.OUT}
+        unseen = len((self._offline - out) | self._topology.health.recovering)
+        return {
+            ref.blob: DataState.LOST
+            if len(self._found[ref.blob]) + unseen < ref.k
+            else DataState.UNKNOWN
+            for ref in self._incomplete
+        }
+
+    async def run(self) -> None:
+        """Raise `BlobDamaged` unless k shards of every blob in the batch are found."""
+        await self._search()
+        topology = self._topology
         for ref in self._incomplete:
             good = len(self._found[ref.blob])
             if good + len(topology.health.recovering) >= ref.k:

@@ -226,6 +226,7 @@ async def finish(
     reduced_width: bool,
     now_ms: int,
     cause: EventCause | None = None,
+    lost: ObjectEntry | None = None,
 ) -> ObjectRecord:
     """Commit the object of a `completing` upload and set the upload to `done`, atomically.
 
@@ -262,6 +263,7 @@ async def finish(
             ),
             counted_bytes=record.size_bytes + sum(part.record.size_bytes for part in unused),
             cause=cause,
+            lost=lost,
         )
     except BlobGroupReclaimed as error:
         # The group is garbage: the upload was aborted, or completed and then overwritten.

@@ -29,8 +29,9 @@ from gateway.metadata.errors import (
     MetadataError,
     NewKeyPredictionFailed,
     PreconditionFailed,
+    TooMuchContention,
 )
-from gateway.metadata.objects import version_txns
+from gateway.metadata.objects import restores, version_txns
 from gateway.metadata.objects.event_queue import queue_event
 from gateway.metadata.objects.imported_versions import (
     require_import_may_remove,
@@ -134,6 +135,7 @@ class Commits:
         extra_write: Callable[[ObjectRecord], Operation] | None = None,
         counted_bytes: int = 0,
         presumed: bool = False,
+        lost: ObjectEntry | None = None,
         cause: EventCause | None = None,
     ) -> ObjectRecord:
         """Commit `record` as the object's record in one transaction, and return it as committed.
@@ -151,7 +153,7 @@ class Commits:
 
         In a versioned bucket the record becomes the current version, with a new version id and
         order if needed. The previous version is kept unless both are null versions. `record_key` is
-        still the object's key.
+        still the object's key. With `lost`, `record` only supplies the data of that version.
 
         With `presumed`, `entry` comes from `cached_bucket_for_new_key`. If it is stale or the key
         exists, nothing is committed and NewKeyPredictionFailed is raised. Otherwise a lost race is
@@ -166,7 +168,7 @@ class Commits:
             or source is not None
             or (previous is not None and previous.record.group == record.group)
         )
-        if cause is not None and cause.imported is not None:
+        if cause is not None and cause.imported is not None and lost is None:
             record, value = with_source_id_and_time(record, cause.imported), None
         if stored is not None:
             compares, operations = (*compares, *stored.compares), (*operations, *stored.puts)
@@ -192,7 +194,27 @@ class Commits:
             carrier=None if stored is None else stored.carrier,
             cause=cause,
         )
+        if lost is not None:
+            return await self._restore(entry, write, lost)
         return await self._commit_write(entry, write, previous, presumed=presumed)
+
+    async def _restore(
+        self, entry: BucketEntry, write: _PendingWrite, lost: ObjectEntry
+    ) -> ObjectRecord:
+        """Make a single attempt, because a changed version must be checked for its loss again."""
+        if not restores.is_equal_copy(lost.record, write.record, self._clock.confirmed_ms()):
+            raise PreconditionFailed(IMPORT_HEADER)
+        change = restores.build_restore(
+            lost, write.record, self._clock.now_ms(), reduced_width=write.reduced_width
+        )
+        unrecorded = entry._replace(record=msgspec.structs.replace(entry.record, history=None))
+        applied = await self._apply(unrecorded, KeyState(write.object_key, 0, 0), change, write)
+        if applied.succeeded:
+            return change.record
+        if not applied.certain:
+            raise OutcomeUnknown("it is unknown whether the data was restored")
+        await self._read_for_write(entry, write)
+        raise TooMuchContention("the version changed while its data was restored")
 
     async def _awaits_reencoding(self, source_key: bytes) -> bool:
         """Return whether a copy's source has fewer shards than intended and awaits re-encoding.

@@ -5,6 +5,7 @@ import msgspec
 from gateway.authorization import access_denied, is_action_allowed
 from gateway.context import Context
 from gateway.domain.imports import (
+    CHECK_DATA_HEADER,
     ImportRequest,
     public_version_id,
     tags_and_lock_digest,
@@ -48,6 +49,7 @@ from gateway.operations.buckets.listing import (
     render_checksum_elements,
 )
 from gateway.operations.objects.headers import parse_version_id
+from gateway.operations.objects.lost_data import check_listed_versions
 from gateway.s3.documents.requests import parse_versioning
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import format_modified_time
@@ -115,11 +117,19 @@ async def _list_versions(context: Context, request: S3Request) -> S3Response:
     start = await _start_position(context, entry, key_marker, marker_version, after_key)
     question = VersionQuery(prefix.encode(), delimiter.encode(), start, keys_max)
     listing = await list_versions(context.metadata.versions.pages(entry), question)
+    states = []
+    if imported is not None and CHECK_DATA_HEADER in request.headers and not delimiter:
+        states = await check_listed_versions(context, entry, listing.items)
+        if len(states) < len(listing.items):
+            checked = listing.items[: len(states)]
+            listing = VersionListing(checked, [], checked[-1])
     owners = await owner_elements(context, entry, [item.value for item in listing.items], principal)
     metadata = [""] * len(listing.items)
     if with_metadata:
         renderer = MetadataRenderer(request, entry)
         metadata = [await renderer.render_version(item) for item in listing.items]
+    for number, state in enumerate(states):
+        metadata[number] += element("ImportData", state.value)
 
     head = [
         element("Name", entry.name),

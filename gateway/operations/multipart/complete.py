@@ -66,6 +66,7 @@ from gateway.operations.objects.headers import (
     quoted_etag,
 )
 from gateway.operations.objects.lock_headers import resolve_upload_lock
+from gateway.operations.objects.lost_data import find_lost_version
 from gateway.operations.objects.versions import version_headers, written_version_id
 from gateway.operations.objects.write_rules import WriteRules, write_rules_for
 from gateway.s3.addressing import object_url
@@ -421,6 +422,9 @@ async def _commit_assembled_object(
 ) -> ObjectRecord:
     now_ms = context.clock.now_ms()
     commit_id = context.randomness.token(8)
+    lost = None
+    if params.cause.imported and params.cause.imported.is_restore:
+        lost = await find_lost_version(context, bucket, params.target.key, params.cause.imported)
     table = encode_parts(assembly.parts)
     stamp = context.metadata.versions.next_version_stamp(bucket, previous)
     if not _rules_of(params).keeps_lock:
@@ -476,6 +480,7 @@ async def _commit_assembled_object(
             reduced_width=assembly.narrow,
             now_ms=now_ms,
             cause=with_source_version(params.cause, upload.record.source_version),
+            lost=lost,
         )
 
     if inline:

@@ -83,6 +83,8 @@ class ObjectWrite(msgspec.Struct, frozen=True, gc=False):
     """Whether the write skipped its metadata read, using the cached bucket and assuming a new
     key.
     """
+    lost: ObjectEntry | None = None
+    """The version whose lost data the write restores, instead of creating a version."""
 
 
 def check_object_size(payload: Payload, size_bytes_max: int = OBJECT_SIZE_BYTES_MAX) -> None:
@@ -193,6 +195,7 @@ async def commit_object(
             conditions=upload.conditions,
             presumed=upload.presumed,
             cause=upload.cause,
+            lost=upload.lost,
         )
 
     return await commit_blob(

@@ -20,6 +20,7 @@ from gateway.operations.objects.append.operation import Append
 from gateway.operations.objects.encryption import new_encryption_key, parse_encryption_headers
 from gateway.operations.objects.headers import parse_object_headers, parse_write_conditions
 from gateway.operations.objects.lock_headers import parse_lock_headers, require_checksum_if_locked
+from gateway.operations.objects.lost_data import find_lost_version
 from gateway.operations.objects.object_writes import (
     CREATED_EVENT,
     ObjectWrite,
@@ -119,7 +120,10 @@ async def _write_object(
     if put.conditions is not None:  # fail before the body is received
         check_write_conditions(put.conditions, entry.object_key(put.key), previous)
     storage = resolve_storage(context, entry, put.storage_class or "")
-    if context.metadata.quotas.active:
+    lost = None
+    if put.cause.imported and put.cause.imported.is_restore:
+        lost = await find_lost_version(context, entry, put.key, put.cause.imported)
+    elif context.metadata.quotas.active:
         context.metadata.quotas.require_room(
             entry, estimate_put_usage(entry, previous, put.payload.size_bytes)
         )
@@ -168,6 +172,7 @@ async def _write_object(
             encryption_key,
             storage,
             presumed,
+            lost,
         ),
         staged,
         digests,
