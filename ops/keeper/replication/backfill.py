@@ -2,7 +2,7 @@
 
 Current objects come first, so that a version that is superseded during the scan is found among the
 old versions. They are scanned again at the end, for versions that have become current again. A
-remote store that assigns its own version ids gets only current objects, because a page may begin in
+remote store that assigns its own version ids gets only current versions, because a page may begin in
 the middle of a key's versions, which are listed newest first.
 """
 
@@ -25,6 +25,8 @@ PAGE_RECORDS: Final = 60
 """The number of objects per page. One transaction must fit a delete marker and a version for
 each.
 """
+_PAGES_PER_COMMIT_MAX: Final = 32
+"""Pages with few tasks share a commit of the cursor, which costs far more than their read."""
 
 log = logging.getLogger("ostraka.keeper.replication")
 
@@ -39,29 +41,32 @@ async def queue_existing_objects(
     """
     destination = keys.destination_of_queue(keys.queue_prefix_of_backfill(cursor.key))
     objects = keys.current_objects_prefix(entry.bucket_id)
-    families = [objects]
+    families = [objects, keys.delete_marker_key(objects)]
     if keeps_ids:
-        families += [
-            keys.delete_marker_key(objects),
-            keys.noncurrent_versions_prefix(objects),
-            objects,
-        ]
+        families += [keys.noncurrent_versions_prefix(objects), objects]
     position = decode(BackfillRecord, cursor.value)
-    if position.scope and not keeps_ids:  # A resync also hides the objects that are deleted here.
-        families.append(keys.delete_marker_key(objects))
     for number in range(position.family, len(families)):
         family = families[number]
         is_begun = number == position.family and position.after
         start = position.after + b"\x00" if is_begun else family
-        page = await metastore.range(Range(start, prefix_end(family), limit=PAGE_RECORDS))
-        if page.kvs:
-            advanced = msgspec.structs.replace(position, family=number, after=page.kvs[-1].key)
-            behind = (
-                await _versions_behind_delete_markers(metastore, page.kvs)
-                if keeps_ids and family.startswith(keys.DELETE_MARKERS)
-                else ()
-            )
-            tasks = _task_writes(entry, destination, (*behind, *page.kvs), position)
+        are_markers, tasks, after = family.startswith(keys.DELETE_MARKERS), list[Put](), b""
+        for _ in range(_PAGES_PER_COMMIT_MAX):
+            page = await metastore.range(Range(start, prefix_end(family), limit=PAGE_RECORDS))
+            if not (kvs := page.kvs):
+                break
+            after, start = kvs[-1].key, kvs[-1].key + b"\x00"
+            if are_markers and keeps_ids:
+                kvs = (*await _versions_behind_delete_markers(metastore, kvs), *kvs)
+            elif are_markers and not position.scope:
+                # Only a marker that was queued before can have an object there to hide.
+                kvs = tuple(
+                    kv for kv in kvs if (r := try_decode(ObjectRecord, kv)) and r.replication
+                )
+            tasks += _task_writes(entry, destination, kvs, position)
+            if not page.more or len(tasks) >= (1 if are_markers else PAGE_RECORDS):
+                break
+        if after:
+            advanced = msgspec.structs.replace(position, family=number, after=after)
             await write_if_unchanged(metastore, cursor, *tasks, Put(cursor.key, encode(advanced)))
             return
     await write_if_unchanged(metastore, cursor, DeleteRange(cursor.key))

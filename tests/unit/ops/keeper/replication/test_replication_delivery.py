@@ -454,6 +454,24 @@ async def test_versions_beyond_the_queue_limit_are_deferred_and_found_again(
     assert {await harness.status(name) for name in names} == {"COMPLETED"}
 
 
+async def test_a_deferred_delete_marker_reaches_another_vendors_store(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    harness = await ReplicatedBucket().ready()
+    harness.far.server = "Other"
+    await harness.put("a")
+    await harness.later()
+    monkeypatch.setattr(replication, "QUEUED_VERSIONS_MAX", 0)
+    harness.far.is_down = True
+    await harness.delete("a")
+    await harness.later()
+    assert await harness.waiting() == 0
+    monkeypatch.undo()
+    harness.far.is_down = False
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
+    assert ("DELETE", "a") in harness.far.methods_and_keys()
+
+
 async def test_existing_versions_are_sent_if_a_rule_includes_them() -> None:
     harness = await ReplicatedBucket().ready()
     await harness.configure(None)
