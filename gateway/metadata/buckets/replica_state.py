@@ -1,4 +1,4 @@
-"""What a version's record stores for replication. Pure.
+"""Reads and writes the replication state in a version's record. Pure.
 
 All of it is in the pairs of `ObjectRecord.replicas`, so that other records need no extra byte.
 Earlier releases ignore the pairs that are not named by a destination id.

@@ -27,8 +27,8 @@ from ops.keeper.replication.destination_state import (
     DestinationIdentity,
     DestinationRecord,
     SkippedCount,
+    evaluate_identity,
     is_same_bucket,
-    judge_identity,
 )
 from ops.keeper.replication.remote_bucket import RemoteBucket
 from ops.keeper.replication.replicator import SOURCE_READ_ERRORS, RemoteClientFactory, Replicator
@@ -192,7 +192,7 @@ class ReplicationJob:
         seen, sample = DestinationIdentity(bucket_id=found.bucket_id, created=created), []
         if not is_same_bucket(known.identity, seen):
             sample = [await remote.has_key(key) for key in await self._sample_keys(queue, entry)]
-        verdict = judge_identity(known.identity, seen, sample)
+        verdict = evaluate_identity(known.identity, seen, sample)
         destination.lacks_objects = verdict.lacks_objects
         scope = known.interrupted
         if verdict.needs_resync or (found.is_ostraka and known.lacks_versioning and is_versioned):

@@ -104,6 +104,6 @@ async def _is_present(
     if scan is None:
         return False
     if not await sender.remote.preserves_version_ids():
-        return await sender.is_shown(version)
+        return await sender.is_current_at_remote(version)
     # Such a bucket stores no version twice, so asking pays only if the version is probably there.
     return bool(scan and await sender.remote.find_version(version.key, version.record))

@@ -1,4 +1,4 @@
-"""What is stored about a replication destination, and when it needs a resync. Pure."""
+"""The stored findings about a replication destination, and the rule for its resync. Pure."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -8,7 +8,7 @@ from gateway.metadata.records import Record
 
 
 class DestinationIdentity(Record, frozen=True, kw_only=True):
-    """What distinguishes a destination bucket from a later one of the same name. "" is unknown."""
+    """The values that distinguish a bucket from a later one of the same name. "" is unknown."""
 
     bucket_id: str = ""
     created: str = ""
@@ -48,7 +48,7 @@ def is_same_bucket(known: DestinationIdentity, seen: DestinationIdentity) -> boo
     return known == seen != DestinationIdentity()
 
 
-def judge_identity(
+def evaluate_identity(
     known: DestinationIdentity, seen: DestinationIdentity, sample: Sequence[bool | None]
 ) -> IdentityVerdict:
     """Decide whether a destination was rebuilt.

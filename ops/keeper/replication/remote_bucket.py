@@ -42,11 +42,11 @@ class BucketDescription(NamedTuple):
 
 
 class LearnedTraits(msgspec.Struct):
-    """What the responses to earlier requests have shown about a destination."""
+    """A destination's behavior, as the responses to earlier requests have shown it."""
 
     drops_version_ids: bool = False
     encrypts_by_default: bool | None = None
-    was_asked_about_encryption: bool = False
+    has_checked_encryption: bool = False
     sse_rejected_until: float = 0.0
     """The monotonic time before which SSE-S3 is not requested again."""
     stores_plaintext: bool = False
@@ -102,9 +102,9 @@ class RemoteBucket:
 
     async def encrypts_by_default(self) -> bool | None:
         traits = self.traits
-        if not traits.was_asked_about_encryption:
+        if not traits.has_checked_encryption:
             response = await self._store.request("GET", self._name, "", (("encryption", ""),))
-            traits.was_asked_about_encryption = True
+            traits.has_checked_encryption = True
             if parse_error(response.body)[0] == "ServerSideEncryptionConfigurationNotFoundError":
                 traits.encrypts_by_default = False
         return traits.encrypts_by_default

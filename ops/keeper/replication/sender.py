@@ -127,7 +127,7 @@ class ReplicaSender:
         traits.stores_plaintext = requests.ENCRYPTION_HEADER not in done.headers
         return done
 
-    async def is_shown(self, version: ObjectEntry) -> bool:
+    async def is_current_at_remote(self, version: ObjectEntry) -> bool:
         """Return whether the remote key's current version is known to equal this one."""
         record, _ = await describe_upload(self._context, version.record)
         return await self.remote.shows(version.key, record)
@@ -136,7 +136,7 @@ class ReplicaSender:
         self, version: ObjectEntry, rule: ReplicationRule, on_upload: OnUploadStarted
     ) -> None:
         """Send a promoted version as a new one, unless the remote store shows it already."""
-        if await self.is_shown(version):
+        if await self.is_current_at_remote(version):
             return
         record = version.record
         copy = msgspec.structs.replace(

@@ -19,7 +19,7 @@ from ops.keeper.job_status import ReplicationCounts
 from ops.keeper.replication.destination_state import (
     DestinationIdentity,
     DestinationRecord,
-    judge_identity,
+    evaluate_identity,
 )
 from tests.support.doubles.metadata_doubles import OWNER, Rig
 from tests.support.doubles.replicated_bucket import RULE, ReplicatedBucket
@@ -53,7 +53,7 @@ def codes(harness: ReplicatedBucket) -> list[str]:
     ],
 )
 def test_rebuilt_destination_is_recognized(known, seen, sample, expected):
-    assert judge_identity(known, seen, sample) == expected
+    assert evaluate_identity(known, seen, sample) == expected
 
 
 @pytest.mark.parametrize(
