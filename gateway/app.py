@@ -61,6 +61,8 @@ from gateway.s3_control import (
     execute_control_request,
     route_control_request,
 )
+from gateway.sites.channel import SITE_HEADER
+from gateway.sites.service import SiteService, require_writable_site
 from placement.runtime.stages import next_stage, require_task
 
 _NANOSECONDS_PER_SECOND = 1_000_000_000
@@ -125,9 +127,12 @@ class Gateway:
             http.operation = PREFLIGHT
             await require_task()
             return await handle_preflight(self._context, request)
-        if request.bucket is None and request.method == "POST" and is_iam_or_sts_request(request):
+        if request.bucket is None and request.method == "POST":
             await require_task()
-            return await self._iam_service(request, http)
+            if SITE_HEADER in request.headers:
+                return await SiteService(self._context)(http)
+            if is_iam_or_sts_request(request):
+                return await self._iam_service(request, http)
         if request.bucket == MINIO_BUCKET and is_admin_request(request):
             await require_task()
             return await self._minio_admin(request, http)
@@ -152,6 +157,8 @@ class Gateway:
             request.prefers_stream = http.prefers_stream
         if not operation.is_object_read:
             await require_task()
+            if self._context.metadata.site_fence.seems_read_only:
+                await require_writable_site(self._context, http)
         if operation.authenticates_itself:
             return await self._execute_form_upload(operation, request, http, verified)
         reject_unsupported_headers(operation.name, request.headers, request.query, request.key)

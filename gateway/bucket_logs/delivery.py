@@ -115,6 +115,8 @@ class BucketLogs:
         verb: str,
         access: ObjectAccessLogRecord | None = None,
     ) -> None:
+        if self._context.metadata.site_fence.seems_read_only:
+            return  # the target bucket belongs to the primary site
         if self._buffered_bytes >= BUFFERED_BYTES_MAX:
             self.lost_total += 1
             return

@@ -253,3 +253,16 @@ class CursorExpired(MetadataError):
 
 class ChangesNotNumbered(MetadataError):
     """Too many of a bucket's changes still await their sequence numbers. Try again later."""
+
+
+class SiteIsReadOnly(MetadataError):
+    """A write has reached a site that is not the primary of its pair."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "this site is a standby and accepts no changes; use the primary site, or promote this one"
+        )
+
+
+class SiteError(MetadataError):
+    """The other site of a pair cannot be reached or refuses a request, or a role has changed."""

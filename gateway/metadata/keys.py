@@ -58,6 +58,9 @@
     h/space                         trend of used drive space
     h/size/<bucket 8>               trend of a bucket's size
     h/history/<account id>          trend of an account's default history
+    h/site/progress                 how far the standby site has come (…/term: its keeper's fence)
+    h/site/compare                  the operator's last request to compare the sites
+    h/site/journal/…                the keys that have changed since the standby's position
     m/window/<number 8>             write windows, which limit how late a new blob can be committed
     m/reading/<group 16><lease 8>   a long read of the group, with the object's size (leased)
     m/windowed                      present once any write window has been opened
@@ -81,6 +84,8 @@
     z/r/<kind>/<id>                 rate limits of accounts, users and roles, keys and buckets
     z/d/<worker 8>                  a gateway worker's current demand under rate limits (leased)
     z/s                             store-wide settings
+    z/p                             this site's role, and its peer (sealed secret)
+    z/w                             present while this site refuses writes
     z/h                             accounts whose default history is at its limit
     z/g                             number of uncollected garbage entries
     z/m                             rewritten by the keeper to see how far its watch of usage has got
@@ -169,6 +174,12 @@ RATE_LIMITS = b"z/r/"
 WORKER_DEMANDS = b"z/d/"
 STORE_SETTINGS = b"z/s"
 HISTORY_LIMIT = b"z/h"
+SITE = b"z/p"
+READ_ONLY_SITE = b"z/w"
+STANDBY_PROGRESS = b"h/site/progress"
+STANDBY_TERM = b"h/site/term"
+COMPARISON_REQUEST = b"h/site/compare"
+SITE_JOURNAL = b"h/site/journal/"
 GARBAGE_COUNT = b"z/g"
 USAGE_WATCH_MARK = b"z/m"
 DRIVE_MARKS = b"m/mark/"

@@ -59,6 +59,7 @@ _EXCLUDED_PREFIXES = (
     keys.SLOW_HARDWARE,
     keys.STORE_TIME,
     keys.CANARY,
+    keys.SITE_JOURNAL,
 )
 
 KeyChange = tuple[bytes, bytes | None]

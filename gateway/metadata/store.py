@@ -41,6 +41,9 @@ from gateway.metadata.sealing import SealingKey
 from gateway.metadata.settings.destinations import Destinations
 from gateway.metadata.settings.quotas import Quotas
 from gateway.metadata.settings.remotes import Remotes
+from gateway.metadata.sites.fence import SiteFence
+from gateway.metadata.sites.portable import PortableSettings
+from gateway.metadata.sites.roles import SiteRoles
 from gateway.metadata.transactions.retry import Transactions
 from gateway.metadata.unreadable import entry_or_placeholder, record_or_placeholder
 from gateway.metadata.watch import PrefixWatcher
@@ -134,7 +137,7 @@ class Metadata:
             metastore,
             clock=clock,
             randomness=randomness,
-            recorder=Recorder(metastore, clock, randomness, self._is_at_history_limit),
+            recorder=Recorder(metastore, clock, randomness, self.is_at_history_limit),
         )
         self.buckets = buckets or Buckets(
             metastore, self.transactions, clock=clock, randomness=randomness
@@ -158,6 +161,10 @@ class Metadata:
         self.remotes = Remotes(metastore, self.transactions, credentials)
         self.quotas = Quotas(metastore, self.transactions, clock=clock, randomness=randomness)
         transactions, buckets = self.transactions, self.buckets
+        self.portable = PortableSettings(metastore, credentials)
+        self.site_roles = SiteRoles(metastore, credentials, randomness)
+        self.site_fence = SiteFence(metastore, transactions, self.portable)
+        self.quotas.on_other_change = self.site_fence.on_change
         self.versions = VersionStore(
             metastore, transactions, buckets, self.snapshot, clock=clock, randomness=randomness
         )
@@ -197,7 +204,7 @@ class Metadata:
             ),
         )
 
-    def _is_at_history_limit(self, account_id: str) -> bool:
+    def is_at_history_limit(self, account_id: str) -> bool:
         return account_id in self.quotas.accounts_at_history_limit
 
     def start(self) -> None:
@@ -231,7 +238,7 @@ class Metadata:
 
         def change_within_limit(record: BucketRecord) -> BucketRecord:
             changed = change(record)
-            is_limited = record.has_default_history and self._is_at_history_limit(record.owner)
+            is_limited = record.has_default_history and self.is_at_history_limit(record.owner)
             if is_limited and not are_settings_allowed_when_full(record, changed):
                 raise history_limit_error()
             return changed

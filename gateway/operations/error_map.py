@@ -125,6 +125,8 @@ ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     metadata.ObjectLocked: _object_locked,
     metadata.QuotaExceeded: _quota_exceeded,
     metadata.SessionExpired: ErrorCode.EXPIRED_TOKEN,
+    metadata.SiteIsReadOnly: _explained_error_factory(ErrorCode.SITE_IS_READ_ONLY),
+    metadata.SiteError: ErrorCode.SERVICE_UNAVAILABLE,
     # Bucket history
     metadata.BucketHasHistory: _explained_error_factory(ErrorCode.BUCKET_NOT_EMPTY),
     metadata.BucketIsRewinding: _explained_error_factory(ErrorCode.BUCKET_NOT_EMPTY),

@@ -847,6 +847,45 @@ tests:
       - {eval_time: 20m, alertname: OstrakaLdapSyncFails}
   - interval: 1m
     input_series:
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="sites_disconnected",severity="warning"}', values: '0x5 1x10 0x10'}
+    alert_rule_test:
+      - {eval_time: 7m, alertname: OstrakaStandbyBehind}
+      - eval_time: 13m
+        alertname: OstrakaStandbyBehind
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'warning'}
+            exp_annotations:
+              summary: 's: the standby site lacks changes'
+              runbook_url: ops/runbooks/OstrakaStandbyBehind.md
+      - {eval_time: 20m, alertname: OstrakaStandbyBehind}
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="standby_unchecked",severity="warning"}', values: '0x5 1x10 0x10'}
+    alert_rule_test:
+      - {eval_time: 7m, alertname: OstrakaSitesDiffer}
+      - eval_time: 13m
+        alertname: OstrakaSitesDiffer
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'warning'}
+            exp_annotations:
+              summary: 's: the two sites have differed, or cannot be compared'
+              runbook_url: ops/runbooks/OstrakaSitesDiffer.md
+      - {eval_time: 20m, alertname: OstrakaSitesDiffer}
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="site_handing_over",severity="critical"}', values: '0x5 1x10 0x10'}
+    alert_rule_test:
+      - {eval_time: 7m, alertname: OstrakaSiteSwitchUnfinished}
+      - eval_time: 13m
+        alertname: OstrakaSiteSwitchUnfinished
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'critical'}
+            exp_annotations:
+              summary: 's: a switch of sites is unfinished, and this site refuses writes'
+              runbook_url: ops/runbooks/OstrakaSiteSwitchUnfinished.md
+      - {eval_time: 20m, alertname: OstrakaSiteSwitchUnfinished}
+  - interval: 1m
+    input_series:
       - {series: 'ostraka_health_problems{job="s",instance="a",problem="job_stalled",severity="warning"}', values: '0x5 2x10 0x10'}
     alert_rule_test:
       - {eval_time: 9m, alertname: OstrakaJobStalled}

@@ -187,6 +187,39 @@ TRAFFIC = store_dashboard(
                 unit="s",
             ),
         ),
+        "Second site": (
+            graph(
+                title="Standby lag",
+                description="Age of the time up to which the standby site is complete. There is "
+                "no line while that time is unknown.",
+                queries=(STORE.max("ostraka_standby_lag_seconds", "lag"),),
+                unit="s",
+                width=12,
+            ),
+            graph(
+                title="Standby backlog",
+                description="Keys that wait or fail to be copied, and versions copied per second.",
+                queries=(
+                    STORE.max("ostraka_standby_waiting_keys", "waiting"),
+                    STORE.max("ostraka_standby_failed_keys", "failed"),
+                    STORE.max_rate("ostraka_standby_copied_versions_total", "copied"),
+                ),
+                width=12,
+            ),
+            graph(
+                title="Role of this site",
+                description="1 while this site is the primary, and 0 while it refuses writes.",
+                queries=(STORE.max("ostraka_site_is_primary", "primary"),),
+                width=12,
+            ),
+            graph(
+                title="Time since the sites were compared",
+                description="Age of the last finished comparison. The next starts after a day.",
+                queries=(STORE.max("ostraka_standby_comparison_age_seconds", "age"),),
+                unit="s",
+                width=12,
+            ),
+        ),
         "Errors": (
             graph(
                 title="Internal errors",

@@ -10,6 +10,7 @@ from ops.keeper.job_status import (
     LdapSyncStatus,
     RepairStatus,
     ReplicationCounts,
+    SiteStatus,
     SweepStatus,
 )
 
@@ -52,6 +53,7 @@ class KeeperFindings:
     set_aside_blobs: int = 0
     reclaimed_early_blobs: int = 0
     bucket_history: BucketHistoryStatus = field(default_factory=BucketHistoryStatus)
+    site: SiteStatus = field(default_factory=SiteStatus)
     ldap: LdapSyncStatus = field(default_factory=LdapSyncStatus)
     replicated: tuple[ReplicationCounts, ...] = ()
     stalled_jobs: Mapping[str, JobStatus] = field(default_factory=dict)
@@ -90,6 +92,7 @@ def keeper_findings_of(jobs: JobStatuses) -> KeeperFindings:
         set_aside_blobs=sweep.set_aside_blobs,
         reclaimed_early_blobs=sweep.reclaimed_early_blobs,
         bucket_history=jobs.bucket_history or BucketHistoryStatus(),
+        site=jobs.site or SiteStatus(),
         ldap=jobs.ldap or LdapSyncStatus(),
         replicated=tuple(jobs.replication.replicated) if jobs.replication else (),
         stalled_jobs={name: job for name, job in jobs.items() if job.stall},

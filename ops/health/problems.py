@@ -90,6 +90,18 @@ class Code(StrEnum):
     CLOCK_UNCONFIRMED = auto()
     CLOCK_RETURNED = auto()
     HISTORY_IN_FUTURE = auto()
+    SITE_HANDING_OVER = auto()
+    SITES_DISCONNECTED = auto()
+    STANDBY_COPY_FAILS = auto()
+    STANDBY_BEHIND = auto()
+    STANDBY_UNKNOWN = auto()
+    STANDBY_NOT_JOINED = auto()
+    STANDBY_UNCHECKED = auto()
+    STANDBY_DIFFERED = auto()
+    SITE_WRITES_KEPT = auto()
+    STANDBY_NO_HISTORY = auto()
+    SITE_IS_STANDBY = auto()
+    STANDBY_COMPLETE = auto()
     ROTATION_UNFINISHED = auto()
     CERTIFICATE_EXPIRED = auto()
     CERTIFICATE_RELOAD_FAILED = auto()
@@ -171,6 +183,9 @@ _CLASS_SHORTAGE = ProblemKind(_WARNING, _NONE, "drives", "OstrakaDriveClassDegra
 _CLOCK_JUMP = ProblemKind(_WARNING, _NONE, "clocks", "OstrakaClockJumped")
 _LAYOUT_FAULT = ProblemKind(_WARNING, _DEGRADED, "drives", "maintenance.md")
 _LAYOUT_NOTE = ProblemKind(_INFO, _NONE, "drives", "maintenance.md")
+_STANDBY_LAG = ProblemKind(_WARNING, _NONE, "settings", "OstrakaStandbyBehind")
+_SITES_DIFFER = ProblemKind(_WARNING, _NONE, "settings", "OstrakaSitesDiffer")
+_SITE_NOTE = ProblemKind(_INFO, _NONE, "settings", "second-site.md")
 _EXPIRY = ProblemKind(_WARNING, _NONE, "certificates", "OstrakaCertificateExpires")
 _REPLICATION_STUCK = ProblemKind(_WARNING, _NONE, "replication", "OstrakaReplicationStuck")
 _REPLICATION_GAP = _REPLICATION_STUCK._replace(runbook="OstrakaReplicationIncomplete")
@@ -264,6 +279,20 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.CLOCK_UNCONFIRMED: _CLOCK_JUMP,
     Code.CLOCK_RETURNED: ProblemKind(_INFO, _NONE, "clocks", "time.md"),
     Code.HISTORY_IN_FUTURE: _CLOCK_JUMP,
+    Code.SITE_HANDING_OVER: ProblemKind(
+        _CRITICAL, _NONE, "requests", "OstrakaSiteSwitchUnfinished"
+    ),
+    Code.SITES_DISCONNECTED: _STANDBY_LAG,
+    Code.STANDBY_COPY_FAILS: _STANDBY_LAG,
+    Code.STANDBY_BEHIND: _STANDBY_LAG,
+    Code.STANDBY_UNKNOWN: _STANDBY_LAG,
+    Code.STANDBY_NOT_JOINED: _STANDBY_LAG,
+    Code.STANDBY_UNCHECKED: _SITES_DIFFER,
+    Code.STANDBY_DIFFERED: _SITES_DIFFER,
+    Code.SITE_WRITES_KEPT: _SITES_DIFFER,
+    Code.STANDBY_NO_HISTORY: _SITE_NOTE._replace(severity=_WARNING),
+    Code.SITE_IS_STANDBY: _SITE_NOTE,
+    Code.STANDBY_COMPLETE: _SITE_NOTE,
     Code.ROTATION_UNFINISHED: _EXPIRY._replace(runbook="OstrakaRotationUnfinished"),
     Code.CERTIFICATE_EXPIRED: _EXPIRY._replace(severity=_CRITICAL),
     Code.CERTIFICATE_RELOAD_FAILED: _EXPIRY._replace(runbook="OstrakaCertificateReloadFails"),

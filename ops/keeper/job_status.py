@@ -371,6 +371,44 @@ class LdapSyncStatus(JobStatus):
     """The machine that made it. Others may reach the directory even if this one cannot."""
 
 
+class SiteComparison(msgspec.Struct):
+    """A comparison of two sites, and how many of their records it has had to copy again."""
+
+    request: str = ""
+    started_ms: int = 0
+    ended_ms: int | None = None
+    records: int = 0
+    different: int = 0
+    unreadable: int = 0
+
+
+class SiteStatus(JobStatus):
+    """This site's `role`, which is empty without a peer, and the progress of the pair's standby.
+
+    The standby has every change that the primary acknowledged before `complete_ms`, a Unix time that
+    is null while it is unknown. `failure` describes one of the `failed` keys.
+    """
+
+    role: str = ""
+    peer: str = ""
+    generation: int = 0
+    phase: str = ""
+    complete_ms: int | None = None
+    lag_seconds: float | None = None
+    copied: int = 0
+    waiting: int = 0
+    failed: int = 0
+    failure: str = ""
+    peer_error: str = ""
+    comparison: SiteComparison | None = None
+    comparison_request: str = ""
+    comparison_error: str = ""
+    last_comparison: SiteComparison | None = None
+    comparison_age_seconds: float | None = None
+    bucket_without_history: str = ""
+    kept_bucket: str = ""
+
+
 class JobStatuses(msgspec.Struct, omit_defaults=True):
     """The status of each background job. A job is absent while no keeper reports on it.
 
@@ -392,6 +430,7 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     bucket_history: BucketHistoryStatus | None = msgspec.field(default=None, name="bucket-history")
     departures: OfflineDrivesStatus | None = None
     ldap: LdapSyncStatus | None = None
+    site: SiteStatus | None = None
     census: JobStatus | None = None
     ranges: JobStatus | None = None
     quarantine: JobStatus | None = None
@@ -412,6 +451,8 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     moved_groups: JobStatus | None = msgspec.field(default=None, name="moved-groups")
     history_sizes: JobStatus | None = msgspec.field(default=None, name="history-sizes")
     bucket_reencoding: JobStatus | None = msgspec.field(default=None, name="bucket-re-encoding")
+    site_journal: JobStatus | None = msgspec.field(default=None, name="site-journal")
+    standby: JobStatus | None = None
 
     def items(self) -> Iterator[tuple[str, JobStatus]]:
         """Yield the name in JSON and the status of each job that is present."""

@@ -11,10 +11,10 @@ from ops.keeper.bucket_history.charges import ChargeRecount
 from ops.keeper.bucket_history.job import BucketHistoryJob
 from ops.keeper.bucket_history.rewind import POLL_SECONDS as REWIND_POLL_SECONDS
 from ops.keeper.bucket_history.rewind import Rewinder
-from ops.keeper.buckets import lifecycle_schedule
 from ops.keeper.buckets.accounting import QUOTA_PUBLISH_INTERVAL_SECONDS, BucketAccounting
 from ops.keeper.buckets.inventory_schedule import InventoryReports
 from ops.keeper.buckets.lifecycle import Lifecycle
+from ops.keeper.buckets.lifecycle_jobs import declare_lifecycle_jobs
 from ops.keeper.buckets.schemes import read_bucket_schemes, read_upload_schemes
 from ops.keeper.buckets.size_samples import SizeSamples
 from ops.keeper.framework.job import Cost, Job
@@ -59,6 +59,7 @@ from ops.keeper.repair.repair import Repair, RepairCoordination
 from ops.keeper.replication.checks import ReplicationJob
 from ops.keeper.replication.replicator import remote_client_factory
 from ops.keeper.scrub.scrub import Scrub
+from ops.keeper.sites.jobs import SiteJobs
 from ops.keeper.speeds import monitor as speeds
 from ops.store.clients import Clients, build_context
 from ops.store.drive_rest import should_let_drives_idle
@@ -186,10 +187,12 @@ class BackgroundJobs:
         )
         self.speeds = speeds.SpeedMonitor(clients.metastore, nodes, clients.topology, clients.clock)
         self.ldap = LdapSync(clients.metadata, clients.clock)
+        self.sites = SiteJobs(context, clients.keys)
         self.conditions = StoreConditions(
             may_delete=self._may_delete,
             verify_metadata=self._checked.verify,
             should_drives_idle=self._should_drives_idle,
+            is_standby=lambda: clients.metadata.site_fence.seems_read_only,
             is_rebuilding=self._is_rebuilding,
             node_runs=lambda: dict(roles.node_runs().by_node),
         )
@@ -250,7 +253,8 @@ class BackgroundJobs:
             *self._reclaiming_jobs(),
             *self._checking_jobs(),
             *self._delivery_jobs(),
-            *self._lifecycle_jobs(),
+            *self.sites.declare(),
+            *declare_lifecycle_jobs(self.lifecycle, self._estimates, self._may_commit),
             *self._bucket_jobs(),
         ]
 
@@ -443,6 +447,7 @@ class BackgroundJobs:
                 is_idle=idle_without(keys.REPLICATIONS, keys.BACKFILLS),
                 cost=Cost.MEDIUM,
                 drop=replicas.close,
+                changes_objects=True,
                 status=lambda: with_rate(
                     replicas.status(),
                     "versions",
@@ -451,35 +456,6 @@ class BackgroundJobs:
                 ),
                 progress=lambda: replicas.replicator.sent,
                 has_workers=True,
-            ),
-        ]
-
-    def _lifecycle_jobs(self) -> list[Job]:
-        lifecycle, transitions = self.lifecycle, self.lifecycle.transitions
-        counts, with_rate = lifecycle.progress, self._estimates.with_rate
-        return [
-            Job(
-                "lifecycle",
-                lifecycle.work,
-                lifecycle.every_seconds,
-                cost=Cost.MEDIUM,
-                drop=lifecycle.forget,
-                status=lambda: with_rate(counts, "records", counts.processed_record_count),
-                progress=lambda: counts.processed_record_count,
-            ),
-            Job(
-                "transitions",
-                transitions.work,
-                lifecycle.every_seconds,
-                election="lifecycle",
-                drop=transitions.forget,
-            ),
-            Job(
-                "lifecycle-changes",
-                self._follow_lifecycle_changes,
-                lifecycle_schedule.FOLLOW_SECONDS,
-                is_idle=lambda _: not (lifecycle.has_schedule or transitions.has_schedule),
-                election="lifecycle",
             ),
         ]
 
@@ -520,11 +496,13 @@ class BackgroundJobs:
                 self.rewinds.work,
                 REWIND_POLL_SECONDS,
                 is_idle=idle_without(keys.RUNNING_REWINDS),
+                changes_objects=True,
             ),
             Job(
                 "inventories",
                 reports.work,
                 reports.every_seconds,
+                changes_objects=True,
                 status=lambda: with_rate(JobRateStatus(), "records", reports.listed),
             ),
             Job("sizes", self.sizes.work, every_seconds=60.0, first_after_seconds=10.0),
@@ -662,11 +640,6 @@ class BackgroundJobs:
         """Snapshot the metadata to the drives, unless they already hold a newer copy."""
         await self.guard.refresh()
         return not self.guard.is_behind and await self.snapshot.work(checkpoints=self._may_commit())
-
-    async def _follow_lifecycle_changes(self) -> None:
-        for rules in (self.lifecycle, self.lifecycle.transitions):
-            if rules.has_schedule:
-                await rules.follow_changes(checkpoints=self._may_commit())
 
     def _may_commit(self) -> bool:
         """Return whether routine commits are welcome. Under `serve`, each writes to the drives."""

@@ -23,6 +23,7 @@ from gateway.http.trusted_proxies import TrustedProxies
 from gateway.metrics import DriveReads, RequestCounts
 from gateway.operations.registry import OPERATIONS
 from gateway.s3.checksums import describe_md5_implementation
+from gateway.sites.service import SITE_COPY_OPERATION
 from gateway.tenants.control import TenantControl
 from gateway.website import WebsiteEndpoint
 from ops.config.process_settings import ProcessSettings
@@ -101,7 +102,10 @@ async def run_worker(
         bucket_logs.write(request)
         if access_log is not None:
             access_log.write(request)
-        if audit_log is not None and request.operation != HEALTH_OPERATION:
+        if audit_log is not None and request.operation not in (
+            HEALTH_OPERATION,
+            SITE_COPY_OPERATION,
+        ):
             audit_log.write(request)
         if watched.is_on:
             watched.record_request(request)

@@ -21,6 +21,7 @@ from ops.keeper.job_status import (
     ReplicationCounts,
     ReplicationJobStatus,
     RetainedAmount,
+    SiteStatus,
     SnapshotStatus,
 )
 from ops.monitoring.metrics import BucketGauges, DriveCounts, StoreCounts, render_store_metrics
@@ -38,7 +39,8 @@ def _format_values(values: type[Enum]) -> str:
 
 LABELS = {
     "operation": "S3 operation name (`PutObject`), `Unrouted` for a request that matches no "
-    "operation, `Health`, `Preflight`, `MinioAdmin`, or `Website` on the website port. For shard "
+    "operation, `Health`, `Preflight`, `MinioAdmin`, `SiteRequest`, `SiteCopy`, "
+    "or `Website` on the website port. For shard "
     "metrics: `put`, `get`, `commit`, `delete`, `flush`",
     "code": "HTTP status for successful responses, otherwise the S3 error code (`NoSuchKey`). "
     "A `SlowDown` that a [rate limit](rate-limits.md) caused counts as `RateLimited`",
@@ -186,6 +188,7 @@ def _sample_counts() -> StoreCounts:
                 stored=RedundancyCount(by_tolerance={"lost": BlobAmount()}),
             ),
             notifications=NotificationsStatus(destinations={"hook": DeliveryCounts()}),
+            site=SiteStatus(role="primary"),
             replication=ReplicationJobStatus(replicated=[ReplicationCounts("b", "s/b")]),
         ),
     )

@@ -21,6 +21,7 @@ from gateway.metadata.records import (
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.settings.destinations import DestinationRecord
 from gateway.metadata.settings.remotes import RemoteRecord
+from gateway.metadata.sites.records import SiteRecord
 from ops.keeper.tolerant_reads import iter_readable
 from ops.rotation.steps import NotYet, RotationContext
 from placement.metastore.interface import (
@@ -40,6 +41,7 @@ SEALED_FIELDS: Final[Mapping[bytes, tuple[type[Record], str]]] = {
     keys.DESTINATIONS: (DestinationRecord, "authorization"),
     keys.REMOTES: (RemoteRecord, "secret"),
     keys.LDAP_SETTINGS: (LdapSettingsRecord, "sealed_password"),
+    keys.SITE: (SiteRecord, "secret"),
 }
 """The type of the records under each prefix, and the field that holds their secret."""
 
@@ -99,5 +101,8 @@ async def list_exposed_secrets(metastore: Metastore, before_ms: int) -> dict[str
         "access_keys": [one.access_key for one in await read(keys.ACCESS_KEYS) if is_exposed(one)],
         "remotes": [one.name for one in await read(keys.REMOTES)],
         "destinations": [one.name for one in await read(keys.DESTINATIONS)],
-        "passwords": ["LDAP lookup account" for _ in await read(keys.LDAP_SETTINGS)],
+        "passwords": [
+            *("LDAP lookup account" for _ in await read(keys.LDAP_SETTINGS)),
+            *("link to the other site" for _ in await read(keys.SITE)),
+        ],
     }

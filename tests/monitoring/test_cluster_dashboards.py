@@ -95,6 +95,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         arn = running.admin("destination", "create", "hook", webhook.url, *url)["arn"]
         client = threading.Thread(target=load, args=(running, arn, stop))
         client.start()
+        running.admin("site", "invite", "--address", running.endpoints[0], *url)
         running.admin("settings", "set", "--bucket-metrics", "5", *url)
         limit = ("--max-bytes", "1GiB", "--max-objects", "1000")
         eventually(lambda: succeeds(running, "bucket", "quota", "load", *limit, *url), 30)

@@ -125,6 +125,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         ]
         prometheus = Prometheus(folder, targets, quick).start()
         prometheus.wait_until("min(ostraka_remaining_tolerance) == 2")
+        store.admin("site", "invite", "--address", store.endpoint)
         store.admin("settings", "set", "--bucket-metrics", "5")
         store.admin("bucket", "quota", "load", "--max-bytes", "1GiB", "--max-objects", "1000")
         store.admin("bucket", "history", "load", "--keep", "2s")

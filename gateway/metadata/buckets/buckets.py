@@ -299,11 +299,30 @@ class Buckets:
         Raises NoSuchBucket, NotBucketOwner, BucketHasHistory, BucketIsRewinding, BucketNotEmpty
         or BucketBusy.
         """
-        attempts = self._transactions.attempts(BucketBusy(name))
-        while await attempts.next():
+
+        async def read() -> BucketEntry:
             entry = await self.read(name, principal)
             if entry.record.history is not None and not entry.record.has_default_history:
                 raise BucketHasHistory(name)
+            return entry
+
+        await self._delete(name, read, principal.requester, is_counted=is_counted)
+
+    async def delete_unchecked(self, name: str, requester: str) -> None:
+        """Delete an empty bucket without checking access. Any history of it is kept."""
+        await self._delete(name, lambda: self.read_unchecked(name), requester, is_counted=False)
+
+    async def _delete(
+        self,
+        name: str,
+        read: Callable[[], Awaitable[BucketEntry]],
+        requester: str,
+        *,
+        is_counted: bool,
+    ) -> None:
+        attempts = self._transactions.attempts(BucketBusy(name))
+        while await attempts.next():
+            entry = await read()
             objects = keys.current_objects_prefix(entry.bucket_id)
             markers = keys.delete_marker_key(
                 objects
@@ -336,9 +355,9 @@ class Buckets:
                     DeleteRange(keys.owned_bucket_key(entry.record.owner, name)),
                     blob_groups.tombstone_write(entry.bucket_id, self._clock.now_ms()),
                 )
-                if entry.record.has_default_history:
+                if entry.record.history is not None:
                     hiding = await build_soft_delete_txn(
-                        self._metastore, entry, principal.requester, self._clock.now_ns() // 1000
+                        self._metastore, entry, requester, self._clock.now_ns() // 1000
                     )
                     compares += hiding.compares
                     operations += hiding.success

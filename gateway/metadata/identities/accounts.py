@@ -381,6 +381,16 @@ class Accounts:
             if not applied.certain and await self.account(account_id) is None:
                 return record
 
+    async def build_revival_txn(self, account_id: str) -> Txn:
+        """Return what creates an account without keys under this id, unless it exists.
+
+        A standby site keeps the deleted buckets of an account that the primary has deleted.
+        """
+        if await self.account(account_id) is not None:
+            return Txn()
+        record = self._new_record(account_id, f"restored-{account_id}", "", "")
+        return self._create_txn(msgspec.structs.replace(record, access_keys=()), ())
+
     async def ensure_root(self, access_key: str, secret_key: str) -> AccountRecord:
         """Create or update the root account so that this is its only access key.
 
@@ -451,12 +461,11 @@ class Accounts:
         return found.value.decode()
 
     def _create_txn(self, record: AccountRecord, key_writes: Sequence[Operation]) -> Txn:
-        (access_key,) = record.access_keys
         taken = (
             keys.account(record.account_id),
             keys.account_name_key(record.name),
             keys.account_canonical_id_key(record.canonical_id),
-            keys.access_key(access_key),
+            *map(keys.access_key, record.access_keys),
         )
         return Txn(
             tuple(key_absent_condition(key) for key in taken),

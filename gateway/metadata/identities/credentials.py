@@ -26,6 +26,10 @@ class CredentialFactory:
         self._randomness = randomness
         self._sealing_key = sealing_key
 
+    @property
+    def sealing_key_name(self) -> str:
+        return self._sealing_key.name
+
     def now_ms(self) -> int:
         return self._clock.machine_ms()
 

@@ -140,12 +140,12 @@ class WriteSet:
 
 
 def make_current_writes(
-    state: KeyState, record: ObjectRecord, value: bytes, now_ms: int
+    state: KeyState, record: ObjectRecord, value: bytes, now_ms: int, *, replaces: bool = False
 ) -> WriteSet:
     """Return the writes that make `record`, whose encoding is `value`, the current version.
 
-    The previous version becomes noncurrent. An existing null version is deleted if `record` is a
-    null version too.
+    The previous version becomes noncurrent, unless `record` `replaces` it. An existing null version
+    is deleted if `record` is a null version too.
     """
     writes = WriteSet()
     target = keys.delete_marker_key(state.object_key) if record.delete_marker else state.object_key
@@ -156,7 +156,7 @@ def make_current_writes(
     if present is not None:
         if present.record_key != target:
             writes.delete(present.record_key)
-        if record.version_id or present.record.version_id:
+        if (record.version_id or present.record.version_id) and not replaces:
             _make_noncurrent(writes, state, present, new_group=record.group)
         else:
             _release_blob_group(writes, present, now_ms, successor=record)

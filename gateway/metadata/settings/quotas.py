@@ -77,6 +77,8 @@ class Quotas:
         self._bucket_usages: dict[bytes, _BucketUsage] = {}
         self._used_by_bucket: dict[bytes, UsageAmount] = {}
         self._used_by_account: dict[str, UsageAmount] = {}
+        self.on_other_change: Callable[[bytes, bytes | None], None] = lambda _key, _value: None
+        """Receives the changes to the remaining keys of the same watch."""
         self.mirror = WatchedCache(
             metastore, keys.LIMITS, clock=clock, randomness=randomness, changed=self._on_change
         )
@@ -121,6 +123,8 @@ class Quotas:
             self.accounts_at_history_limit = frozenset(accounts)
         elif key == keys.STORE_SETTINGS:
             self.settings = StoreSettings() if value is None else decode(StoreSettings, value)
+        else:
+            self.on_other_change(key, value)
 
     def _apply_published_usage(self, bucket_id: bytes, record: UsageRecord) -> None:
         usage = self._bucket_usage(bucket_id, record.owner)

@@ -89,7 +89,7 @@ class Remotes(NamedRecords[RemoteRecord]):
             raise RemoteInvalid(
                 "the access key and secret key must be visible ASCII without spaces"
             )
-        endpoint = _normalize_url(url)
+        endpoint = normalize_store_url(url)
         if not await self._has_room(name, REMOTES_MAX):
             raise RemoteInvalid(f"the limit of {REMOTES_MAX} remotes is reached; delete one first")
         record = RemoteRecord(
@@ -115,7 +115,7 @@ class Remotes(NamedRecords[RemoteRecord]):
         return self._credentials.open(record.secret, keys.remote(record.name)).decode()
 
 
-def _normalize_url(url: str) -> str:
+def normalize_store_url(url: str) -> str:
     """Validate a remote's URL and strip a trailing slash.
 
     Raises RemoteInvalid, whose message never includes a password.

@@ -143,7 +143,7 @@ def build_nested_txn(compares: tuple[Compare, ...], operations: Sequence[Operati
     """
     if len(operations) <= OPERATIONS_MAX:
         return Txn(compares, tuple(operations))
-    width = max(len(compares), _OUTER_WIDTH_MIN)
+    width = max(len(compares) + 1, _OUTER_WIDTH_MIN)  # a fence may add a condition
     room = OPERATIONS_MAX - width
     nested = [
         Txn((), tuple(operations[start : start + room]))
@@ -155,7 +155,7 @@ def build_nested_txn(compares: tuple[Compare, ...], operations: Sequence[Operati
 
 DELETES_PER_TXN_MAX = 100
 """Maximum number of objects in one delete transaction. Of etcd's 128 operations, their 101
-conditions leave 27 writes per nested transaction, which is enough for four writes per object.
+conditions and a fence leave 26 writes per nested transaction, which is enough for four writes per object.
 """
 RECORDED_KEYS_PER_TXN_MAX = 50
 """Maximum objects per delete transaction if history is on, which adds a condition per object."""

@@ -65,6 +65,10 @@ class ChangeRecorder(Protocol):
     ) -> TxnOutcome: ...
 
 
+Fence = Callable[[Txn, Callable[[Txn], Awaitable[TxnOutcome]]], Coroutine[Any, Any, TxnOutcome]]
+"""Sends a transaction with at most one more condition, or raises if it is not allowed."""
+
+
 class UnknownOutcomeGuard:
     """Wraps a write's attempts, and turns errors into OutcomeUnknown once `is_unknown` is set.
 
@@ -122,6 +126,7 @@ class Transactions:
         self.backlog = GarbageBacklog(clock)
         self.key_locks = KeyLocks()
         self._recorder = recorder
+        self.fence: Fence | None = None
 
     def run(
         self,
@@ -139,6 +144,13 @@ class Transactions:
         stored, and GarbageBacklogged if the transaction queues garbage while the backlog is full;
         in both cases nothing was applied.
         """
+        if self.fence is not None:
+            return self.fence(txn, partial(self._record_and_send, carrier, before))
+        return self._record_and_send(carrier, before, txn)
+
+    def _record_and_send(
+        self, carrier: ShardsAndTxnSender | None, before: Iterable[ObjectEntry | None], txn: Txn
+    ) -> Coroutine[Any, Any, TxnOutcome]:
         if HistoryBucketCondition not in map(type, txn.compares):
             return self._send(carrier, txn)
         assert self._recorder is not None

@@ -255,6 +255,27 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: LDAP users cannot be rechecked, so removed users may keep their access"
           runbook_url: ops/runbooks/OstrakaLdapSyncFails.md
+      - alert: OstrakaStandbyBehind
+        expr: max by (job) (ostraka_health_problems{problem=~"sites_disconnected|standby_copy_fails|standby_behind|standby_unknown|standby_not_joined"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the standby site lacks changes"
+          runbook_url: ops/runbooks/OstrakaStandbyBehind.md
+      - alert: OstrakaSitesDiffer
+        expr: max by (job) (ostraka_health_problems{problem=~"standby_unchecked|standby_differed|site_writes_kept"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the two sites have differed, or cannot be compared"
+          runbook_url: ops/runbooks/OstrakaSitesDiffer.md
+      - alert: OstrakaSiteSwitchUnfinished
+        expr: max by (job) (ostraka_health_problems{problem=~"site_handing_over"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: a switch of sites is unfinished, and this site refuses writes"
+          runbook_url: ops/runbooks/OstrakaSiteSwitchUnfinished.md
       - alert: OstrakaJobStalled
         expr: max by (job) (ostraka_health_problems{problem="job_stalled"}) > 0
         for: 5m

@@ -28,6 +28,7 @@ from ops.admin.api import (
     maintenance,
     rate_limits,
     reencoding,
+    sites,
     targets,
 )
 from ops.admin.api.audited_names import claimed_access_key
@@ -57,6 +58,7 @@ ROUTERS: Final = (
     ldap.router,
     maintenance.router,
     rate_limits.router,
+    sites.router,
     _schema_router,
 )
 

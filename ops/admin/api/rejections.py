@@ -30,6 +30,8 @@ _REJECTIONS: Final[dict[type[Exception], tuple[int, str, str]]] = {
     errors.AccountInUse: (409, "DeleteConflict", "account_in_use"),
     errors.BucketBusy: (409, "ConcurrentModification", "contended"),
     errors.TooMuchContention: (409, "ConcurrentModification", "contended"),
+    errors.SiteIsReadOnly: (403, "SiteIsReadOnly", "site_read_only"),
+    errors.SiteError: (409, "ConcurrentModification", "contended"),
     KeyServiceError: (503, "ServiceUnavailable", "key_service_unavailable"),
 }
 """The status, code and reason for each error. The first entry that matches applies."""

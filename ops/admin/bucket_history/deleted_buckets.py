@@ -267,10 +267,17 @@ class DeletedBucketService:
                 has_future_dates=has_future_dates(decode_head(head), old, now_us),
             )
             writes += (*recorded, *running_rewind_writes(rewind))
-        writes += bucket_record_writes(name, record)
+        owner = await self._metadata.accounts.build_revival_txn(record.owner)
+        writes += (*bucket_record_writes(name, record), *owner.success)
         unchanged = key_unchanged_condition(entry.key, entry.mod_revision)
         return Txn(
-            (unchanged, key_absent_condition(keys.bucket(name)), *renaming.compares), tuple(writes)
+            (
+                unchanged,
+                key_absent_condition(keys.bucket(name)),
+                *renaming.compares,
+                *owner.compares,
+            ),
+            tuple(writes),
         ), record
 
     async def discard(self, bucket_id: str) -> None:

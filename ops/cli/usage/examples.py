@@ -128,6 +128,14 @@ EXAMPLES: Final = {
         ostraka admin bucket scheme archive 10+4
         ostraka admin bucket scheme thumbnails 1+2 --drive-class ssd
         ostraka admin bucket scheme archive default""",
+    "admin site invite": "ostraka admin site invite --address https://s3.example.com",
+    "admin site join": "ostraka admin site join TOKEN --address https://standby.example.com",
+    "admin site status": "ostraka admin site status",
+    "admin site compare": "ostraka admin site compare --read-data",
+    "admin site promote": """
+        ostraka admin site promote
+        ostraka admin site promote --force""",
+    "admin site remove": "ostraka admin site remove",
     "admin bucket reencode": """
         ostraka admin bucket reencode archive --dry-run
         ostraka admin bucket reencode archive --prefix 2025/""",

@@ -30,7 +30,7 @@ class StepResult(Enum):
     MORE_DUE = auto()
     CAUGHT_UP = auto()
     PAUSED = auto()
-    """The job waits on purpose: for resting drives, for a rebuild, or while deletion is held."""
+    """The job waits on purpose: as for resting drives or a rebuild, or while deletion is held."""
     RUNS_ELSEWHERE = auto()
     NO_LEADER = auto()
 
@@ -60,6 +60,8 @@ class Job(msgspec.Struct):
     """Whether the job starts no new work in the drives' scheduled idle periods."""
     gives_way: bool = False
     """Whether the job pauses while missing shards are being rebuilt."""
+    changes_objects: bool = False
+    """Whether the job changes what clients see. It then pauses while the site is a standby."""
     deletes: bool = False
     """Whether the job deletes data that no record refers to. It then runs only while the metadata
     is verified and deletion is not on hold.

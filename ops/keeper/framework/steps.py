@@ -32,6 +32,7 @@ class StoreConditions(msgspec.Struct, frozen=True):
     verify_metadata: Callable[[], Awaitable[object]] = _refuse
     """Raises MetastoreUnavailable if the metadata store has lost a key."""
     should_drives_idle: Callable[[], bool] = lambda: False
+    is_standby: Callable[[], bool] = lambda: False
     is_rebuilding: Callable[[], bool] = lambda: False
     """Returns whether missing shards are being rebuilt. A rebuild that cannot advance is none."""
     node_runs: Callable[[], object] = lambda: None
@@ -55,6 +56,9 @@ class JobSteps:
         """Run a step unless the job must wait. `is_leader` tells whether it still belongs here."""
         job = self.job
         self.activity.begin_work()
+        if job.changes_objects and self._conditions.is_standby():
+            await self.reset()
+            return StepResult.PAUSED
         if job.lets_drives_idle and self._is_caught_up and self._conditions.should_drives_idle():
             return StepResult.PAUSED
         self._is_caught_up = False

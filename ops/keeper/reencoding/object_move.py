@@ -244,21 +244,9 @@ class ObjectMove:
                 copy = appends.with_manifest(copy, await store_manifest(listed))
                 writes = appends.manifest_base_writes(owner_key, copy, below.base)
         marks = dict.fromkeys(put for one in self._stored for put in one.puts)
-        return copy, Txn(self._preconditions(group), (*writes, *marks))
-
-    def _preconditions(self, leased_group: GroupId | None) -> tuple[Compare, ...]:
-        """Return conditions that fail the commit if the new blobs may have been garbage collected.
-
-        A group of many blobs outlasts the usual commit deadline, so a leased key protects it instead.
-        """
-        compares = [compare for one in self._stored for compare in one.compares]
-        compares += (group_unclaimed_compare(one.group) for one in self._staged)
-        if leased_group is not None:
-            compares = [compare for compare in compares if not is_window_compare(compare)]
-            compares.append(
-                key_exists_condition(keys.group_reference_key(leased_group, self._holder_key))
-            )
-        return tuple(_deduplicate_and_cap_conditions(compares))
+        lease_key = group and keys.group_reference_key(group, self._holder_key)
+        compares = new_blob_conditions(self._stored, [one.group for one in self._staged], lease_key)
+        return copy, Txn(compares, (*writes, *marks))
 
     async def _hold(self, copy: ObjectRecord, txn: Txn, below: AppendPlan) -> bool:
         """Commit a group that is not the object's last."""
@@ -344,6 +332,21 @@ async def _run(metastore: Metastore, put: Put, txn: Txn) -> bool:
 
 def _extend(txn: Txn, compares: Iterable[Compare], writes: Iterable[Operation]) -> Txn:
     return Txn((*txn.compares, *compares), (*txn.success, *writes))
+
+
+def new_blob_conditions(
+    stored: Sequence[StoredBlob], groups: Sequence[GroupId], leased_reference: bytes | None
+) -> tuple[Compare, ...]:
+    """Return conditions that fail a commit if its new blobs may have been garbage collected.
+
+    A group of many blobs outlasts the usual commit deadline, so a leased key protects it instead.
+    """
+    compares = [compare for one in stored for compare in one.compares]
+    compares += map(group_unclaimed_compare, groups)
+    if leased_reference is not None:
+        compares = [compare for compare in compares if not is_window_compare(compare)]
+        compares.append(key_exists_condition(leased_reference))
+    return tuple(_deduplicate_and_cap_conditions(compares))
 
 
 def _deduplicate_and_cap_conditions(compares: Iterable[Compare]) -> list[Compare]:

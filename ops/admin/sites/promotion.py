@@ -1,0 +1,135 @@
+"""Makes a standby the primary: with the old primary's help and no loss, or by force."""
+
+import logging
+from contextlib import closing
+from typing import Final
+
+import msgspec
+
+from gateway.metadata import keys
+from gateway.metadata.buckets.replication import start_backfill, unpack_replication
+from gateway.metadata.errors import SiteError
+from gateway.metadata.records import BucketRecord
+from gateway.metadata.sites.journal import new_journal_writes, read_journal
+from gateway.metadata.sites.records import Position, SiteRole, SiteState, StandbyProgress, Takeover
+from gateway.metadata.sites.roles import SiteEntry, progress_write
+from gateway.sites.client import SiteClient, connect_to_peer
+from gateway.sites.hand_over import HAND_OVER_SECONDS, cancel_hand_over
+from gateway.sites.messages import GetProgress, HandOver
+from ops.admin.sites.pairing import refusal, require_site
+from ops.keeper.tolerant_reads import iter_readable
+from ops.store.clients import Clients
+from placement.ids import BucketId
+
+_POLL_SECONDS: Final = 0.1
+
+log = logging.getLogger("ostraka.site")
+
+
+class Promotion(msgspec.Struct, frozen=True):
+    """Unless it `is_lossless`, changes after `complete_ms` may be missing, or any if that is null."""
+
+    is_lossless: bool
+    complete_ms: int | None
+    is_peer_notified: bool
+
+
+async def promote(clients: Clients, *, force: bool) -> Promotion:
+    site = await require_site(clients)
+    roles, progress, generation = clients.metadata.site_roles, site.progress, site.state.generation
+    if site.state.role is SiteRole.PRIMARY:
+        raise refusal("This site is the primary already.", "site_primary")
+    if site.state.role is SiteRole.HANDING_OVER:
+        if not force:
+            message = "A switch is unfinished. Promote the other site, or add --force to cancel it."
+            raise refusal(message, "site_handing_over")
+        if (peer := await _greet_peer(clients)) and peer.generation == generation:
+            await roles.save(site, site.with_state(role=SiteRole.PRIMARY))
+            return Promotion(is_lossless=True, complete_ms=None, is_peer_notified=True)
+        # The other site may have been promoted, and have taken writes. This promotion outranks that.
+        generation, progress = generation + 1, StandbyProgress(complete_ms=progress.complete_ms)
+    if progress.is_first_copy:
+        message = (
+            "The first copy is not finished, so any object or user may be missing. To use this store"
+            " as it is, run `ostraka admin site remove`."
+        )
+        raise refusal(message, "site_first_copy")
+    await _queue_unreplicated_versions(clients)
+    if not force:
+        with closing(_connect(clients, site)) as client:
+            progress = await _take_last_changes(clients, site, client)
+    journal, run = await read_journal(clients.metastore), clients.randomness.token(8)
+    # What a comparison has found wrong here may be intact at the other site.
+    confirmed = Position() if progress.repairs else progress.confirmed
+    takeover = Takeover(confirmed=confirmed, start=Position(run=run, revision=journal.present))
+    promoted = site.with_state(role=SiteRole.PRIMARY, generation=generation + 1, takeover=takeover)
+    await roles.save(
+        site, promoted, progress_write(StandbyProgress()), *new_journal_writes(journal, run)
+    )
+    complete_ms = None if progress.repairs else progress.complete_ms or None
+    return Promotion(not force, complete_ms, await _greet_peer(clients) is not None)
+
+
+async def remove_peer(clients: Clients) -> None:
+    """Forget the other site, and accept writes."""
+    if (site := await require_site(clients)).state.role is SiteRole.STANDBY:
+        await _queue_unreplicated_versions(clients)
+    await clients.metadata.site_roles.remove(site)
+
+
+async def _take_last_changes(
+    clients: Clients, site: SiteEntry, client: SiteClient
+) -> StandbyProgress:
+    """Stop the primary's writes and wait for all its changes. On failure, let it write again."""
+    clock, progress = clients.clock, site.progress
+    if progress.failed or not progress.checkpoint.is_reconciled:
+        message = "This site has not caught up with the primary. See `ostraka admin site status`."
+        raise refusal(message, "site_behind")
+    try:
+        await client.call(GetProgress(), StandbyProgress)
+    except SiteError as error:
+        message = f"The primary cannot hand over: {error}. If it is lost, add --force."
+        raise refusal(message, "site_unreachable") from error
+    deadline = clock.monotonic() + HAND_OVER_SECONDS
+    reason = f"the last changes did not arrive within {HAND_OVER_SECONDS:.0f} s"
+    try:
+        while clock.monotonic() < deadline:
+            progress = (await require_site(clients)).progress
+            is_complete = await client.call(HandOver(progress.confirmed), bool)
+            if is_complete and progress.checkpoint.is_reconciled and not progress.waiting:
+                return progress
+            await clock.sleep(_POLL_SECONDS)
+    except SiteError as error:
+        reason = str(error)
+    outcome = "The primary accepts writes again."
+    try:
+        await cancel_hand_over(clients.metadata.site_roles, site, client)
+    except SiteError:
+        outcome = "The primary may refuse writes for now; see `ostraka admin site status` there."
+    raise refusal(f"The switch has failed: {reason}. {outcome}", "site_switch_failed")
+
+
+async def _greet_peer(clients: Clients) -> SiteState | None:
+    """Exchange both sites' states. Return None if the other one cannot be reached."""
+    site = await require_site(clients)
+    with closing(_connect(clients, site)) as client:
+        try:
+            await client.call(GetProgress(), StandbyProgress)
+        except SiteError as error:
+            log.warning("the other site does not know of the promotion yet: %s", error)
+            return None
+    return client.peer
+
+
+async def _queue_unreplicated_versions(clients: Clients) -> None:
+    """Have bucket replication look for the versions that only the old primary had queued."""
+    async for kv, record in iter_readable(clients.metastore, BucketRecord, keys.BUCKETS, 200):
+        name = kv.key.removeprefix(keys.BUCKETS).decode()
+        rules = unpack_replication(record.replication, name)
+        for destination in rules.destinations if rules and not keys.is_deleted_bucket(name) else ():
+            queue = keys.replication_queue_prefix(BucketId(record.bucket_id), destination)
+            await start_backfill(clients.metastore, queue, name, clients.clock.now_ms())
+
+
+def _connect(clients: Clients, site: SiteEntry) -> SiteClient:
+    return connect_to_peer(clients.metadata.site_roles, site, clients.clock, clients.randomness)

@@ -1,0 +1,237 @@
+"""Planned and forced promotions, and the return of the old primary."""
+
+import itertools
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+from pathlib import Path
+
+import httpx
+import pytest
+
+from gateway.metadata import keys
+from tests.functional.bucket_history.generator.stores import read_records
+from tests.support.admin_callers import create_user_key, send_as
+from tests.support.iam_clients import User, client_of, policy
+from tests.support.site_pair import (
+    SitePair,
+    linked,
+    outcome,
+    read_kept,
+    read_versions,
+    site_store,
+    two_sites,
+)
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
+
+
+def create_application(store: StoreProcess, name: str) -> tuple[str, str]:
+    iam = client_of(store, "iam", *store.credentials)
+    user = User(store, iam, name)
+    iam.put_user_policy(UserName=name, PolicyName="all", PolicyDocument=policy("Allow", "s3:*"))
+    return user.key, user.secret
+
+
+def switch_under_load(
+    sites: SitePair, old: StoreProcess, new: StoreProcess, key: tuple[str, str]
+) -> None:
+    """Promote `new` while clients write to `old`, and check all that was acknowledged."""
+    s3, is_over, run = old.client(*key), threading.Event(), time.time_ns()
+
+    def write_until_refused(writer: int) -> list[str]:
+        written: list[str] = []
+        while not is_over.is_set():
+            name = f"{run}/{writer}/{len(written)}"
+            if "ETag" not in (result := outcome(s3.put_object, Bucket="data", Key=name, Body=b"x")):
+                assert result == "SiteIsReadOnly"
+                break
+            written.append(name)
+        return written
+
+    with ThreadPoolExecutor(4) as pool:
+        writers = [pool.submit(write_until_refused, each) for each in range(4)]
+        try:
+            sites.catch_up(new)
+            assert new.admin("site", "promote")["is_lossless"]
+        finally:
+            is_over.set()
+    there = new.client(*key)
+    pages = there.get_paginator("list_objects_v2").paginate(Bucket="data", Prefix=f"{run}/")
+    assert set(pages.search("Contents[].Key")) == {n for each in writers for n in each.result()}
+    there.put_object(Bucket="data", Key="last", Body=b"%d" % run)
+    status = sites.catch_up(old)
+    assert (status["copied"], status["kept_bucket"]) == (1, "")
+    assert s3.get_object(Bucket="data", Key="last")["Body"].read() == b"%d" % run
+    assert outcome(s3.delete_object, Bucket="data", Key="last") == "SiteIsReadOnly"
+
+
+def test_a_planned_switch_and_the_way_back_lose_nothing(tmp_path: Path) -> None:
+    with two_sites(tmp_path) as sites:
+        key = create_application(sites.first, "app")
+        sites.first.client().create_bucket(Bucket="data")
+        sites.connect()
+        url = sites.first.client().generate_presigned_url(
+            "put_object", {"Bucket": "data", "Key": "slow"}
+        )
+
+        def switch_during_upload() -> Iterator[bytes]:
+            yield b"a"
+            switch_under_load(sites, sites.first, sites.second, key)
+            yield b"b"
+
+        slow = httpx.put(
+            url, content=switch_during_upload(), headers={"content-length": "2"}, trust_env=False
+        )
+        assert "SiteIsReadOnly" in slow.text
+        assert "cannot undo deletes" in sites.first.run_admin("site", "status").output
+        switch_under_load(sites, sites.second, sites.first, key)
+        assert "cannot undo deletes" not in sites.second.run_admin("site", "status").output
+
+
+def test_a_switch_that_takes_too_long_lets_the_primary_write_again(tmp_path: Path) -> None:
+    with two_sites(tmp_path, {"ops.admin.sites.promotion.HAND_OVER_SECONDS": 0.05}) as sites:
+        sites.connect()
+        sites.catch_up()
+        assert "accepts writes again" in sites.second.refused("site", "promote")
+        sites.first.client().create_bucket(Bucket="data")
+        sites.catch_up()
+        sites.assert_equal()
+
+
+@pytest.fixture
+def interrupted(tmp_path: Path) -> Iterator[SitePair]:
+    """Two sites whose standby was killed in the middle of a switch."""
+    with (
+        site_store(tmp_path / "first", 1) as first,
+        site_store(
+            tmp_path / "second", 1, {"ops.keeper.sites.jobs.ABANDONED_SECONDS": 2}
+        ) as second,
+        linked(first, second, delay=0.2) as sites,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        sites.connect()
+        sites.catch_up()
+        pool.submit(send_as, second, second.credentials, "POST", "/api/v1/site/promotion", {})
+        eventually(lambda: bool(read_records(first, keys.READ_ONLY_SITE)), 30)
+        second.kill()
+        assert outcome(first.client().create_bucket, Bucket="data") == "SiteIsReadOnly"
+        yield sites
+
+
+def test_a_standby_that_died_in_a_switch_lets_the_primary_write_again(
+    interrupted: SitePair,
+) -> None:
+    interrupted.second.start()
+    interrupted.await_status(interrupted.first, lambda site: site["role"] == "primary")
+    interrupted.first.client().create_bucket(Bucket="data")
+
+
+def test_cancelling_a_switch_by_force_promises_nothing_about_the_other_site(
+    interrupted: SitePair,
+) -> None:
+    first, second = interrupted.first, interrupted.second
+    with interrupted.partitioned():
+        for store in (second.start(), first):
+            assert "may be missing" in store.refused("site", "promote", "--force")
+            assert not store.admin("site", "promote", "--force", "--yes")["is_lossless"]
+            store.client().create_bucket(Bucket="data")
+            store.client().put_object(Bucket="data", Key="k", Body=store.directory.name.encode())
+    interrupted.catch_up(second)
+    assert read_kept(second)["data/k"] == b"second"
+
+
+def test_the_old_primary_rejoins_and_keeps_what_it_alone_took(tmp_path: Path) -> None:
+    with two_sites(tmp_path) as sites:
+        first, second = sites.first, sites.second
+        old, new = first.client(), second.client()
+        app, revoked = create_application(first, "app"), create_application(first, "revoked")
+        old.create_bucket(Bucket="data")
+        for name in ("same", "both", "deleted-at-old", "deleted-at-new", "changed-at-new"):
+            old.put_object(Bucket="data", Key=name, Body=b"before")
+        sites.connect()
+        sites.catch_up()
+        with sites.partitioned():
+            assert "add --force" in second.refused("site", "promote")
+            assert "UTC may be missing" in second.refused("site", "promote", "--force")
+            assert not second.admin("site", "promote", "--force", "--yes")["is_peer_notified"]
+            old.create_bucket(Bucket="only-old", ObjectLockEnabledForBucket=True)
+            old.put_object(Bucket="only-old", Key="k", Body=b"old", ServerSideEncryption="AES256")
+            old.put_object(Bucket="data", Key="both", Body=b"old")
+            old.delete_object(Bucket="data", Key="deleted-at-old")
+            late = create_application(first, "late")
+            for name in ("both", "changed-at-new"):
+                second.client(*app).put_object(Bucket="data", Key=name, Body=b"new")
+            new.delete_object(Bucket="data", Key="deleted-at-new")
+            iam = client_of(second, "iam", *second.credentials)
+            iam.delete_access_key(UserName="revoked", AccessKeyId=revoked[0])
+            first.kill()
+        first.start()
+        status = sites.catch_up(first)
+        sites.assert_equal()
+        assert status["copied"] == 3
+        kept = read_kept(first)
+        assert {key: body for key, body in kept.items() if not key.startswith(".settings/")} == {
+            "data/both": b"old",
+            "data/deleted-at-old": None,
+            "only-old/k": b"old",
+        }
+        assert b'"sealed_secret":""' in (kept[f".settings/k/{late[0]}.json"] or b"")
+        for store, key in itertools.product((first, second), (revoked, late)):
+            assert outcome(store.client(*key).list_buckets) == "InvalidAccessKeyId"
+        second.client(*app).create_bucket(Bucket=status["kept_bucket"])
+        bucket = sites.catch_up(first)["kept_bucket"]
+        assert read_kept(first) == kept
+        assert (
+            outcome(first.client(*app).get_object, Bucket=bucket, Key="data/both") == "AccessDenied"
+        )
+        for _, name, *version in read_versions(old, bucket):
+            if version:
+                old.delete_object(Bucket=bucket, Key=name, VersionId=version[0])
+        old.delete_bucket(Bucket=bucket)
+        assert not first.admin("site", "status")["kept_bucket"]
+
+
+def test_ransomware_at_the_primary_is_rewound_at_the_standby(tmp_path: Path) -> None:
+    with two_sites(tmp_path) as sites:
+        s3, standby, buckets = sites.first.client(), sites.second, ("encrypted", "deleted")
+        for bucket in buckets:
+            s3.create_bucket(Bucket=bucket)
+            s3.put_object(Bucket=bucket, Key="k", Body=b"precious", ServerSideEncryption="AES256")
+        sites.connect()
+        sites.catch_up()
+        standby.admin("bucket", "history", "deleted", "--keep", "30d")
+        before = datetime.now(UTC).isoformat()
+        s3.put_object(Bucket="encrypted", Key="k", Body=b"pay")
+        s3.delete_object(Bucket="deleted", Key="k")
+        s3.delete_bucket(Bucket="deleted")
+        sites.catch_up()
+        sites.assert_equal()
+        standby.admin("site", "remove", "--yes")
+        standby.admin("bucket", "rewind", "encrypted", "--to", before)
+        standby.admin("bucket", "undelete", "deleted")
+        for bucket in buckets:
+            assert standby.client().get_object(Bucket=bucket, Key="k")["Body"].read() == b"precious"
+
+
+def test_a_deleted_account_is_gone_until_its_bucket_is_undeleted(tmp_path: Path) -> None:
+    with two_sites(tmp_path) as sites:
+        account, standby = sites.first.admin("account", "create", "tenant"), sites.second
+        s3 = sites.first.client(account["access_key"], account["secret_key"])
+        s3.create_bucket(Bucket="data")
+        s3.put_object(Bucket="data", Key="k", Body=b"precious")
+        sites.connect()
+        sites.catch_up()
+        s3.delete_object(Bucket="data", Key="k")
+        s3.delete_bucket(Bucket="data")
+        sites.first.admin("account", "delete", "tenant")
+        standby.admin("site", "promote")
+        assert [each["name"] for each in standby.admin("account", "list")] == ["root"]
+        standby.admin("bucket", "undelete", "data")
+        owner = ("--account", standby.admin("account", "list")[1]["name"])
+        standby.admin("user", "create", "reader", *owner)
+        standby.admin("policy", "attach", "AmazonS3ReadOnlyAccess", "--user", "reader", *owner)
+        reader = standby.client(*create_user_key(standby, "reader", *owner))
+        assert reader.get_object(Bucket="data", Key="k")["Body"].read() == b"precious"
