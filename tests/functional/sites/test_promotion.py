@@ -27,6 +27,8 @@ from tests.support.site_pair import (
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.faults
+
 
 def create_application(store: StoreProcess, name: str) -> tuple[str, str]:
     iam = client_of(store, "iam", *store.credentials)
