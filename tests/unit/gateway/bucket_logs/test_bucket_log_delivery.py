@@ -33,6 +33,7 @@ class LoggingWorker:
             clock=SimpleNamespace(now_ns=lambda: self.now_seconds * 1_000_000_000),
             randomness=SeededRandomness(1),
             metadata=SimpleNamespace(
+                site_fence=SimpleNamespace(seems_read_only=False),
                 buckets=SimpleNamespace(cached=self.cached, read_unchecked=self._read_unchecked),
                 accounts=SimpleNamespace(account=self._account),
             ),
