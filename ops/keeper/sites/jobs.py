@@ -15,7 +15,7 @@ from gateway.metadata.transactions.space_reserve import USE_RESERVE
 from gateway.sites.client import SiteClient, connect_to_peer
 from gateway.sites.hand_over import HAND_OVER_SECONDS, cancel_hand_over
 from gateway.sites.messages import GetProgress
-from ops.keeper.framework.job import Cost, Job
+from ops.keeper.framework.job import Job
 from ops.keeper.job_status import SiteStatus
 from ops.keeper.sites.follower import Follower
 from ops.keeper.sites.journal_writer import JournalWriter
@@ -56,7 +56,6 @@ class SiteJobs:
                 REPORT_SECONDS,
                 rest_factor=0.0,
                 is_idle=lambda _: not (fence.is_paired or self._status),
-                cost=Cost.HEAVY,
                 drop=self._close_reporter,
                 status=lambda: self._status or SiteStatus(),
             ),
