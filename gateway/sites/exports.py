@@ -1,16 +1,26 @@
 """Reads a site's followed records in the form in which the sites compare and copy them."""
 
 from collections.abc import Iterable, Sequence
-from typing import Final
+from typing import Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
+from gateway.context import Context
 from gateway.metadata import keys
-from gateway.metadata.errors import SecretDecryptionFailed
+from gateway.metadata.errors import SecretDecryptionFailed, SiteError
 from gateway.metadata.records import RecordError
-from gateway.metadata.sites.followed import OBJECT_FAMILIES, family_of, is_followed
+from gateway.metadata.sites.followed import FAMILIES, OBJECT_FAMILIES, family_of, is_followed
+from gateway.metadata.sites.journal import read_changes, read_journal
 from gateway.metadata.store import Metadata
-from gateway.sites.messages import PeerRecord, RecordPage
+from gateway.sites.messages import (
+    ChangePage,
+    ListChanges,
+    PeerRecord,
+    Query,
+    ReadRecords,
+    RecordPage,
+    ScanRecords,
+)
 from placement.errors import RevisionCompacted
 from placement.metastore.interface import (
     OPERATIONS_MAX,
@@ -23,6 +33,36 @@ from placement.metastore.interface import (
 
 VERSIONS_PER_PAGE = 1000
 SETTINGS_PER_PAGE: Final = 200
+
+T = TypeVar("T")
+
+
+class LocalClient(NamedTuple):
+    """Answers queries for this site's own records, as a `SiteClient` does for the other site's."""
+
+    context: Context
+
+    async def call(self, query: Query, result_type: type[T]) -> T:
+        assert isinstance(query, ListChanges | ReadRecords | ScanRecords)
+        result = await answer_query(self.context, query)
+        assert isinstance(result, result_type)
+        return result
+
+
+async def answer_query(context: Context, query: ListChanges | ReadRecords | ScanRecords) -> object:
+    metadata, clock = context.metadata, context.clock
+    time_ms = min(clock.now_ms(), clock.machine_ms())  # it must precede the present revision
+    journal = await read_journal(metadata.metastore)
+    journal.require_trusted()
+    if isinstance(query, ListChanges):
+        return ChangePage(await read_changes(metadata.metastore, journal, query.after), time_ms)
+    if not journal.has_passed(query.at):
+        raise SiteError("its keeper has restarted, or its metadata was replaced")
+    if isinstance(query, ReadRecords):
+        return await read_records(metadata, query.keys, query.at.revision)
+    if not query.start.startswith(FAMILIES):
+        raise SiteError("it does not share such records; run the same release at both sites")
+    return await scan_records(metadata, query.start, query.at.revision)
 
 
 async def read_records(metadata: Metadata, wanted: Sequence[bytes], revision: int) -> RecordPage:

@@ -16,15 +16,14 @@ from gateway.http.message import HttpRequest
 from gateway.kms.interface import KeyServiceError
 from gateway.metadata.errors import NoSuchBucket, SiteError, SiteIsReadOnly
 from gateway.metadata.records import RecordError
-from gateway.metadata.sites.followed import FAMILIES
-from gateway.metadata.sites.journal import read_changes, read_journal
+from gateway.metadata.sites.journal import read_journal
 from gateway.metadata.sites.records import KEPT_BUCKET_ID, SiteRole, SiteState
 from gateway.metadata.sites.roles import SiteEntry
 from gateway.operations.objects.encryption import data_key_for_copy_source
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Response
 from gateway.sites import channel, exports, messages
-from gateway.sites.messages import BlobPiece, ChangePage, Data
+from gateway.sites.messages import BlobPiece, Data
 
 SITE_OPERATION: Final = "SiteRequest"
 SITE_COPY_OPERATION: Final = "SiteCopy"
@@ -107,7 +106,7 @@ class SiteService:
             case messages.ReadData():
                 return await self._read_data(query)
             case _:
-                return await self._read_metadata(query)
+                return await exports.answer_query(self._context, query)
 
     async def _accept(self, site: SiteEntry, sender: SiteState, join: messages.Join) -> bytes:
         context = self._context
@@ -135,23 +134,6 @@ class SiteService:
         if site.state.role is role:
             return site.mod_revision
         return await self._roles.save(site, site.with_state(role=role))
-
-    async def _read_metadata(
-        self, query: messages.ListChanges | messages.ReadRecords | messages.ScanRecords
-    ) -> object:
-        metadata, clock = self._metadata, self._context.clock
-        time_ms = min(clock.now_ms(), clock.machine_ms())  # it must precede the present revision
-        journal = await read_journal(metadata.metastore)
-        journal.require_trusted()
-        if isinstance(query, messages.ListChanges):
-            return ChangePage(await read_changes(metadata.metastore, journal, query.after), time_ms)
-        if not journal.has_passed(query.at):
-            raise SiteError("its keeper has restarted, or its metadata was replaced")
-        if isinstance(query, messages.ReadRecords):
-            return await exports.read_records(metadata, query.keys, query.at.revision)
-        if not query.start.startswith(FAMILIES):
-            raise SiteError("it does not share such records; run the same release at both sites")
-        return await exports.scan_records(metadata, query.start, query.at.revision)
 
     async def _read_data(self, query: messages.ReadData) -> list[Data]:
         pieces = [each for each in query.wanted if isinstance(each, BlobPiece)]

@@ -1,6 +1,5 @@
 """Follows the primary site in rounds: lists what may differ, copies it, and saves the progress."""
 
-import asyncio
 import logging
 import math
 from collections.abc import Iterable
@@ -9,7 +8,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from gateway.kms.ring import KeyRing
-from gateway.metadata import keys
 from gateway.metadata.errors import SiteError
 from gateway.metadata.sites.followed import FAMILIES, OBJECT_FAMILIES, is_followed
 from gateway.metadata.sites.journal import Gap, read_changes, read_journal
@@ -25,27 +23,22 @@ from gateway.metadata.transactions.space_reserve import USE_RESERVE
 from gateway.sites.client import SiteClient
 from gateway.sites.messages import GetProgress
 from ops.keeper.batches import chunks
-from ops.keeper.sites.backlog import Backlog, DelayedTime, Work
+from ops.keeper.sites.backlog import Backlog, DelayedTime
 from ops.keeper.sites.buckets import BucketCopier
 from ops.keeper.sites.comparison import compare_page
+from ops.keeper.sites.copy_tasks import ERROR_LENGTH_MAX, SCAN_TASKS_MAX, CopyTasks
 from ops.keeper.sites.kept import KeptWrites
 from ops.keeper.sites.local import LocalSite
 from ops.keeper.sites.objects import ObjectCopier
 from ops.keeper.sites.periodic_comparison import PeriodicComparison
 from ops.keeper.sites.primary import Primary
-from ops.keeper.sites.settings import COPY_ERRORS, RECORDS_PER_STEP, SettingsCopier, copy_order
+from ops.keeper.sites.settings import RECORDS_PER_STEP, SettingsCopier, copy_order
 from placement.metastore.interface import Txn
-from placement.runtime.progress import note_progress
-from placement.runtime.supervised_tasks import cancel_all
 
 BACKLOG_RECORDS_MAX: Final = 20_000
 """With this many records left to copy, no further changes are listed."""
-SCAN_TASKS_MAX: Final = 1500
-"""A resync or comparison reads its next page only while fewer objects are being copied."""
 IDLE_SAVE_SECONDS = 5.0
 _HISTORY_CHECK_SECONDS: Final = 30.0
-_WAIT_SECONDS: Final = 0.2
-_ERROR_LENGTH_MAX: Final = 1500
 
 log = logging.getLogger("ostraka.site")
 
@@ -87,13 +80,12 @@ class Follower:
         self._listed = saved.checkpoint
         self._listed_time = DelayedTime(saved.checkpoint.time_ms)
         self._complete_time = DelayedTime(saved.complete_ms)
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._has_news = False
+        self._tasks = CopyTasks(site, self._backlog, objects.run)
         self._unprotected, self._unprotected_at = "", -math.inf
         self.has_ended = False
 
     async def close(self) -> None:
-        await cancel_all(tuple(self._tasks))
+        await self._tasks.close()
         await self._comparison.close()
         self._primary.close()
         self.client.close()
@@ -111,8 +103,6 @@ class Follower:
             return True
         for _ in range(2):  # the second time for the deletions that the first has found
             await self._start_work()
-            if self._tasks:
-                await asyncio.wait(self._tasks, timeout=_WAIT_SECONDS)
         await self._save_progress("")
         return has_more or bool(self._tasks)
 
@@ -183,43 +173,8 @@ class Follower:
             except Exception as error:
                 errors = {work.key: error for work in works}
             for work in works:
-                self._end_work(work, errors.get(work.key))
-        for work in due:
-            if work.is_object:
-                task = asyncio.create_task(self._copy_object(work))
-                self._tasks.add(task)
-                task.add_done_callback(self._tasks.discard)
-
-    async def _copy_object(self, work: Work) -> None:
-        try:
-            if await self._objects.run(work):
-                self._backlog.postpone_deletions(work)
-            else:
-                self._end_work(work, None)
-        except Exception as error:
-            self._end_work(work, error)
-
-    def _end_work(self, work: Work, error: Exception | None) -> None:
-        if error is None:
-            self._backlog.finish(work)
-            self._has_news = True
-            note_progress()
-            return
-        had_failed, text = (
-            work.has_failed,
-            f"{self._name_of(work)}: {str(error) or type(error).__name__}",
-        )
-        self._backlog.fail(work, text[:_ERROR_LENGTH_MAX], self._clock.monotonic())
-        if not isinstance(error, COPY_ERRORS) and not had_failed:
-            log.error("cannot copy %r", text, exc_info=error)
-        elif work.has_failed and not had_failed:
-            log.warning("cannot copy %r", text)
-
-    def _name_of(self, work: Work) -> str:
-        if not work.is_object:
-            return work.key.decode(errors="backslashreplace")
-        bucket = self.site.bucket_names.get(work.key[2:10], work.key[2:10].hex())
-        return f"{bucket}/{keys.s3_key_of_record_key(work.key).decode(errors='replace')}"
+                self._tasks.end(work, errors.get(work.key))
+        await self._tasks.run(work for work in due if work.is_object)
 
     async def _save_progress(self, peer_error: str) -> None:
         reached, saved = self._backlog.advance(), self._saved
@@ -231,12 +186,12 @@ class Follower:
             repairs=sum(work.is_repair or bool(work.lost_groups) for work in self._backlog),
             failed=len(failed),
             failure=failed[0] if failed else "",
-            peer_error=peer_error[:_ERROR_LENGTH_MAX],
+            peer_error=peer_error[:ERROR_LENGTH_MAX],
             comparison_error=self._comparison.error,
         )
         if reached.comparison is not None and reached.comparison.ended_ms:
             progress = replace(progress, last_comparison=reached.comparison)
-        is_urgent = self._has_news or progress != saved
+        is_urgent = self._tasks.has_news or progress != saved
         progress = replace(progress, checkpoint=reached)
         if reached.is_reconciled or (failed and self._listed.is_reconciled):
             await self._buckets.start_histories()  # a lost object must not leave all others exposed
@@ -272,7 +227,7 @@ class Follower:
         )
 
     async def _commit_progress(self, progress: StandbyProgress) -> None:
-        self._has_news = False
+        self._tasks.has_news = False
         await self.site.commit(Txn((), (progress_write(progress), USE_RESERVE)))
         self._saved, self._saved_at = progress, self._clock.monotonic()
         self._objects.divergence = progress.divergence

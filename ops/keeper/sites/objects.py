@@ -8,6 +8,7 @@ from typing import Final
 import xxhash
 from msgspec.structs import replace
 
+from gateway.context import Context
 from gateway.domain.storage_classes import StorageClassHasNoScheme, choose_storage
 from gateway.metadata import keys
 from gateway.metadata.content import Appended, content_of
@@ -18,7 +19,7 @@ from gateway.metadata.sites.followed import is_same_version, with_attributes_of
 from gateway.metadata.sites.records import Divergence
 from ops.keeper.batches import chunks
 from ops.keeper.sites.backlog import Stage, Work
-from ops.keeper.sites.data import DataCopier
+from ops.keeper.sites.data import DataCopier, PrimaryData
 from ops.keeper.sites.kept import KeptWrites, breaks_compliance
 from ops.keeper.sites.local import LocalSite
 from ops.keeper.sites.primary import Primary
@@ -39,7 +40,8 @@ class ObjectCopier:
         self._context = site.context
         self._primary = primary
         self._kept = kept
-        self._data = DataCopier(site.context, primary)
+        self._data = DataCopier(site.context)
+        self._source = PrimaryData(site.context, primary)
         self._reads = asyncio.Semaphore(_READS_AT_ONCE)
         self.divergence = divergence
         self.copied = 0
@@ -160,11 +162,11 @@ class ObjectCopier:
                 or old.record.group in work.lost_groups
                 or not is_same_version(with_attributes_of(old.record, new), new)
             ):
-                record = self._for_this_site(local.bucket, new, commit_id)
+                record = for_this_site(self._context, local.bucket, new, commit_id)
                 # A repair must not build on the data that is lost.
                 may_share = order in appended and not work.lost_groups
                 earlier = await writer.find_earlier(order) if may_share else None
-                await self._data.copy(work.key, record, publish, earlier)
+                await self._data.copy(self._source, work.key, record, publish, earlier)
             elif is_same_version(old.record, new):
                 return
             else:
@@ -181,14 +183,15 @@ class ObjectCopier:
         else:
             await gather_all(map(copy, sorted(wanted)))
 
-    def _for_this_site(
-        self, bucket: BucketEntry, record: ObjectRecord, commit_id: bytes
-    ) -> ObjectRecord:
-        scheme = bucket.record.scheme
-        with suppress(StorageClassHasNoScheme):  # such a class is stored like STANDARD
-            schemes = self._context.objects.schemes
-            scheme = choose_storage(record.storage_class, scheme, schemes).recorded_scheme
-        return replace(record, commit_id=commit_id, group=b"", group_owner=b"", scheme=scheme)
+
+def for_this_site(
+    context: Context, bucket: BucketEntry, record: ObjectRecord, commit_id: bytes
+) -> ObjectRecord:
+    """Return another site's version with the scheme that it gets here, and without a blob group."""
+    scheme, schemes = bucket.record.scheme, context.objects.schemes
+    with suppress(StorageClassHasNoScheme):  # such a class is stored like STANDARD
+        scheme = choose_storage(record.storage_class, scheme, schemes).recorded_scheme
+    return replace(record, commit_id=commit_id, group=b"", group_owner=b"", scheme=scheme)
 
 
 def _find_surplus(local: LocalVersions, wanted: dict[int, ObjectEntry]) -> list[int]:

@@ -32,7 +32,7 @@ _ORIGIN_PREFIX: Final = b"copy of blob "
 _APPENDED_PARTS_MAX: Final = 32
 """The most new parts whose groups fit one transaction. With more, the object is copied whole."""
 
-Stage = Callable[[BlobRef, GroupId | None], Awaitable[StagedBlob]]
+Stage = Callable[[PartRef, GroupId | None], Awaitable[tuple[StagedBlob, PartRef]]]
 
 
 def _origin_of(part: PartRef) -> bytes:
@@ -117,8 +117,7 @@ class PartsCopy:
         return record, tuple(writes)
 
     async def _copy_part(self, part: PartRef, group: GroupId | None) -> PartRef:
-        blob = await self._stage(part.data, group)
-        copy = replace(part, data=blob.ref)
+        blob, copy = await self._stage(part, group)
         await self._store(blob, Multipart((copy,), None, self._record.size_bytes))
         return copy
 

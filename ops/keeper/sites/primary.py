@@ -14,6 +14,7 @@ from gateway.metadata.records import BlobRef
 from gateway.metadata.sites.records import Position
 from gateway.sites import messages
 from gateway.sites.client import SiteClient
+from gateway.sites.exports import LocalClient
 from gateway.sites.messages import (
     DATA_PER_REQUEST_BYTES,
     BlobPiece,
@@ -52,7 +53,7 @@ class Primary:
     longer has the records or data of that revision. `read_ahead` is the revision of the last jump.
     """
 
-    def __init__(self, client: SiteClient) -> None:
+    def __init__(self, client: SiteClient | LocalClient) -> None:
         self._client = client
         self.at = Position()
         self.read_ahead = self._present = 0
@@ -77,6 +78,9 @@ class Primary:
             self.at = replace(end, revision=max(end.revision, self.at.revision, self.read_ahead))
         return page
 
+    def jump_to_present(self) -> None:
+        self._jump_to(self._present)
+
     async def scan(self, start: bytes) -> RecordPage:
         return await self._read_page(messages.ScanRecords(self.at, start))
 
@@ -98,7 +102,7 @@ class Primary:
     async def _read_data(self, wanted: BlobPiece | bytes, size_bytes: int) -> bytes:
         data: Data = await self._data.submit(_Queued(wanted, max(size_bytes, _PIECE_WEIGHT_MIN)))
         if data.error:
-            self._jump_to(self._present)  # the object may have been replaced since
+            self.jump_to_present()  # the object may have been replaced since
             raise SiteError(f"the primary cannot read it: {data.error}")
         return data.value
 
