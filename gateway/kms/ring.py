@@ -6,6 +6,7 @@ version and keeps the old ones, so existing data keys need no rewrapping.
 """
 
 import contextlib
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -163,6 +164,13 @@ class KeyRing:
                 "letter or digit; the prefix ostraka/ is reserved"
             )
         return await self._create(key_id)
+
+    async def create_missing(self, key_ids: Iterable[str]) -> None:
+        """Create master keys with the names of another store's, unless they exist."""
+        for key_id in key_ids:
+            if key_id not in self._cache:
+                with contextlib.suppress(KeyExists):
+                    await self._create(key_id)
 
     async def rotate(self, key_id: str) -> KeyInfo:
         """Add a new version of a master key for future writes, or raise KeyNotFound."""

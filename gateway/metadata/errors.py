@@ -259,10 +259,8 @@ class SiteIsReadOnly(MetadataError):
     """A write has reached a site that is not the primary of its pair."""
 
     def __init__(self) -> None:
-        super().__init__(
-            "this site is a standby and accepts no changes; use the primary site, or promote this one"
-        )
+        super().__init__("this site is a standby or is being restored, and accepts no changes")
 
 
 class SiteError(MetadataError):
-    """The other site of a pair cannot be reached or refuses a request, or a role has changed."""
+    """The other site or the offsite provider is unreachable or refuses, or a role has changed."""

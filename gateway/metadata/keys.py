@@ -60,6 +60,8 @@
     h/history/<account id>          trend of an account's default history
     h/site/progress                 how far the standby site has come (…/term: its keeper's fence)
     h/site/compare                  the operator's last request to compare the sites
+    h/site/offsite                  progress of the offsite copy or restore (…/compare: a request)
+    h/site/loading                  digest of the backup whose settings are being restored
     h/site/journal/…                the keys that have changed since the standby's position
     m/window/<number 8>             write windows, which limit how late a new blob can be committed
     m/reading/<group 16><lease 8>   a long read of the group, with the object's size (leased)
@@ -85,6 +87,7 @@
     z/d/<worker 8>                  a gateway worker's current demand under rate limits (leased)
     z/s                             store-wide settings
     z/p                             this site's role, and its peer (sealed secret)
+    z/o                             the bucket of the offsite copy (sealed secret)
     z/w                             present while this site refuses writes
     z/h                             accounts whose default history is at its limit
     z/g                             number of uncollected garbage entries
@@ -180,6 +183,10 @@ STANDBY_PROGRESS = b"h/site/progress"
 STANDBY_TERM = b"h/site/term"
 COMPARISON_REQUEST = b"h/site/compare"
 SITE_JOURNAL = b"h/site/journal/"
+OFFSITE = b"z/o"
+OFFSITE_PROGRESS = b"h/site/offsite"
+OFFSITE_COMPARISON_REQUEST = b"h/site/offsite/compare"
+LOADING_SETTINGS = b"h/site/loading"
 GARBAGE_COUNT = b"z/g"
 USAGE_WATCH_MARK = b"z/m"
 DRIVE_MARKS = b"m/mark/"

@@ -247,7 +247,11 @@ class ErrorCode(Enum):
     # Not an AWS code: clients know it from Ceph RGW. SDKs do not retry a 403.
     QUOTA_EXCEEDED = ("QuotaExceeded", 403, "The quota of the bucket or its account is exceeded.")
     # Not an AWS code.
-    SITE_IS_READ_ONLY = ("SiteIsReadOnly", 403, "This site is a standby and accepts no changes.")
+    SITE_IS_READ_ONLY = (
+        "SiteIsReadOnly",
+        403,
+        "This site is a standby or is being restored, and accepts no changes.",
+    )
     # Not AWS codes: the errors of the change feed.
     INVALID_CURSOR = ("InvalidCursor", 400, "The cursor is not valid.")
     EXPIRED_CURSOR = ("ExpiredCursor", 410, "The cursor has expired.")

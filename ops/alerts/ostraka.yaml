@@ -276,6 +276,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: a switch of sites is unfinished, and this site refuses writes"
           runbook_url: ops/runbooks/OstrakaSiteSwitchUnfinished.md
+      - alert: OstrakaOffsiteCopyIncomplete
+        expr: max by (job) (ostraka_health_problems{problem=~"offsite_blocked|offsite_copy_fails|offsite_behind|offsite_unknown|offsite_differed|offsite_restoring|offsite_restore_failed|offsite_not_resumed"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the offsite copy or its restore is incomplete"
+          runbook_url: ops/runbooks/OstrakaOffsiteCopyIncomplete.md
       - alert: OstrakaJobStalled
         expr: max by (job) (ostraka_health_problems{problem="job_stalled"}) > 0
         for: 5m

@@ -873,6 +873,19 @@ tests:
       - {eval_time: 20m, alertname: OstrakaSitesDiffer}
   - interval: 1m
     input_series:
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="offsite_blocked",severity="warning"}', values: '0x5 1x20 0x10'}
+    alert_rule_test:
+      - {eval_time: 17m, alertname: OstrakaOffsiteCopyIncomplete}
+      - eval_time: 23m
+        alertname: OstrakaOffsiteCopyIncomplete
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'warning'}
+            exp_annotations:
+              summary: 's: the offsite copy or its restore is incomplete'
+              runbook_url: ops/runbooks/OstrakaOffsiteCopyIncomplete.md
+      - {eval_time: 30m, alertname: OstrakaOffsiteCopyIncomplete}
+  - interval: 1m
+    input_series:
       - {series: 'ostraka_health_problems{job="s",instance="a",problem="site_handing_over",severity="critical"}', values: '0x5 1x10 0x10'}
     alert_rule_test:
       - {eval_time: 7m, alertname: OstrakaSiteSwitchUnfinished}

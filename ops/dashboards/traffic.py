@@ -219,6 +219,23 @@ TRAFFIC = store_dashboard(
                 unit="s",
                 width=12,
             ),
+            graph(
+                title="Offsite copy lag",
+                description="Age of the time up to which the copy at an S3 provider is complete. "
+                "There is no line while that time is unknown.",
+                queries=(STORE.max("ostraka_offsite_lag_seconds", "lag"),),
+                unit="s",
+                width=12,
+            ),
+            graph(
+                title="Offsite copy backlog",
+                description="Keys that wait to be copied, and versions copied per second.",
+                queries=(
+                    STORE.max("ostraka_offsite_waiting_keys", "waiting"),
+                    STORE.max_rate("ostraka_offsite_copied_versions_total", "copied"),
+                ),
+                width=12,
+            ),
         ),
         "Errors": (
             graph(

@@ -22,7 +22,7 @@ from ops.health.job_rules import job_problems
 from ops.health.problems import KINDS, Code, Effect
 from ops.health.replication_rules import replication_problems
 from ops.health.result import Health, Problem, Severity, State, Tolerance
-from ops.health.site_rules import site_problems
+from ops.health.site_rules import offsite_problems, site_problems
 from ops.health.stopping.evidence import gather_stop_evidence
 from ops.health.stopping.machine_rules import machine_problems
 from ops.health.system_rules import (
@@ -64,6 +64,7 @@ def assess_health(inputs: HealthInputs) -> Health:
         *certificate_problems(inputs),
         *version_problems(inputs),
         *site_problems(inputs.keeper.site),
+        *offsite_problems(inputs.keeper.offsite),
     ]
     cluster, keeper = inputs.map, inputs.keeper
     if cluster is None or not inputs.is_metadata_readable:

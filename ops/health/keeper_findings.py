@@ -8,6 +8,7 @@ from ops.keeper.job_status import (
     JobStatus,
     JobStatuses,
     LdapSyncStatus,
+    OffsiteStatus,
     RepairStatus,
     ReplicationCounts,
     SiteStatus,
@@ -54,6 +55,7 @@ class KeeperFindings:
     reclaimed_early_blobs: int = 0
     bucket_history: BucketHistoryStatus = field(default_factory=BucketHistoryStatus)
     site: SiteStatus = field(default_factory=SiteStatus)
+    offsite: OffsiteStatus = field(default_factory=OffsiteStatus)
     ldap: LdapSyncStatus = field(default_factory=LdapSyncStatus)
     replicated: tuple[ReplicationCounts, ...] = ()
     stalled_jobs: Mapping[str, JobStatus] = field(default_factory=dict)
@@ -93,6 +95,7 @@ def keeper_findings_of(jobs: JobStatuses) -> KeeperFindings:
         reclaimed_early_blobs=sweep.reclaimed_early_blobs,
         bucket_history=jobs.bucket_history or BucketHistoryStatus(),
         site=jobs.site or SiteStatus(),
+        offsite=jobs.offsite or OffsiteStatus(),
         ldap=jobs.ldap or LdapSyncStatus(),
         replicated=tuple(jobs.replication.replicated) if jobs.replication else (),
         stalled_jobs={name: job for name, job in jobs.items() if job.stall},

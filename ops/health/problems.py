@@ -102,6 +102,15 @@ class Code(StrEnum):
     STANDBY_NO_HISTORY = auto()
     SITE_IS_STANDBY = auto()
     STANDBY_COMPLETE = auto()
+    OFFSITE_BLOCKED = auto()
+    OFFSITE_COPY_FAILS = auto()
+    OFFSITE_BEHIND = auto()
+    OFFSITE_UNKNOWN = auto()
+    OFFSITE_DIFFERED = auto()
+    OFFSITE_RESTORING = auto()
+    OFFSITE_RESTORE_FAILED = auto()
+    OFFSITE_NOT_RESUMED = auto()
+    OFFSITE_COMPLETE = auto()
     ROTATION_UNFINISHED = auto()
     CERTIFICATE_EXPIRED = auto()
     CERTIFICATE_RELOAD_FAILED = auto()
@@ -185,6 +194,7 @@ _LAYOUT_FAULT = ProblemKind(_WARNING, _DEGRADED, "drives", "maintenance.md")
 _LAYOUT_NOTE = ProblemKind(_INFO, _NONE, "drives", "maintenance.md")
 _STANDBY_LAG = ProblemKind(_WARNING, _NONE, "settings", "OstrakaStandbyBehind")
 _SITES_DIFFER = ProblemKind(_WARNING, _NONE, "settings", "OstrakaSitesDiffer")
+_OFFSITE_FAULT = ProblemKind(_WARNING, _NONE, "settings", "OstrakaOffsiteCopyIncomplete")
 _SITE_NOTE = ProblemKind(_INFO, _NONE, "settings", "second-site.md")
 _EXPIRY = ProblemKind(_WARNING, _NONE, "certificates", "OstrakaCertificateExpires")
 _REPLICATION_STUCK = ProblemKind(_WARNING, _NONE, "replication", "OstrakaReplicationStuck")
@@ -293,6 +303,15 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.STANDBY_NO_HISTORY: _SITE_NOTE._replace(severity=_WARNING),
     Code.SITE_IS_STANDBY: _SITE_NOTE,
     Code.STANDBY_COMPLETE: _SITE_NOTE,
+    Code.OFFSITE_BLOCKED: _OFFSITE_FAULT,
+    Code.OFFSITE_COPY_FAILS: _OFFSITE_FAULT,
+    Code.OFFSITE_BEHIND: _OFFSITE_FAULT,
+    Code.OFFSITE_UNKNOWN: _OFFSITE_FAULT,
+    Code.OFFSITE_DIFFERED: _OFFSITE_FAULT,
+    Code.OFFSITE_RESTORING: _OFFSITE_FAULT,
+    Code.OFFSITE_RESTORE_FAILED: _OFFSITE_FAULT,
+    Code.OFFSITE_NOT_RESUMED: _OFFSITE_FAULT,
+    Code.OFFSITE_COMPLETE: _SITE_NOTE,
     Code.ROTATION_UNFINISHED: _EXPIRY._replace(runbook="OstrakaRotationUnfinished"),
     Code.CERTIFICATE_EXPIRED: _EXPIRY._replace(severity=_CRITICAL),
     Code.CERTIFICATE_RELOAD_FAILED: _EXPIRY._replace(runbook="OstrakaCertificateReloadFails"),

@@ -70,7 +70,8 @@ def health_headline(health: Health) -> str:
         return translate("health.reads_fail" if health.writes_work else "health.all_fail")
     if not health.writes_work:
         return translate("health.writes_fail")
-    if health.has(Code.SITE_IS_STANDBY) or health.has(Code.SITE_HANDING_OVER):
+    restoring = Code.OFFSITE_RESTORING, Code.OFFSITE_RESTORE_FAILED
+    if any(map(health.has, (Code.SITE_IS_STANDBY, Code.SITE_HANDING_OVER, *restoring))):
         return translate("health.standby")
     if health.has(Code.DRIVE_CLASS_FULL) or health.has(Code.DRIVE_CLASS_UNWRITABLE):
         return translate("health.class_writes_fail")

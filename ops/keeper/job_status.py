@@ -409,6 +409,27 @@ class SiteStatus(JobStatus):
     kept_bucket: str = ""
 
 
+class OffsiteStatus(JobStatus):
+    """The copy at an S3 provider, or its restore. `mode` is empty if there is neither.
+
+    The fields mean the same as in `SiteStatus`. `blocked_by` is an error that stops all progress.
+    """
+
+    mode: str = ""
+    address: str = ""
+    complete_ms: int | None = None
+    lag_seconds: float | None = None
+    copied: int = 0
+    waiting: int = 0
+    failed: int = 0
+    failure: str = ""
+    blocked_by: str = ""
+    unrecorded: int = 0
+    comparison: SiteComparison | None = None
+    comparison_request: str = ""
+    last_comparison: SiteComparison | None = None
+
+
 class JobStatuses(msgspec.Struct, omit_defaults=True):
     """The status of each background job. A job is absent while no keeper reports on it.
 
@@ -431,6 +452,7 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     departures: OfflineDrivesStatus | None = None
     ldap: LdapSyncStatus | None = None
     site: SiteStatus | None = None
+    offsite: OffsiteStatus | None = None
     census: JobStatus | None = None
     ranges: JobStatus | None = None
     quarantine: JobStatus | None = None
@@ -453,6 +475,7 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     bucket_reencoding: JobStatus | None = msgspec.field(default=None, name="bucket-re-encoding")
     site_journal: JobStatus | None = msgspec.field(default=None, name="site-journal")
     standby: JobStatus | None = None
+    offsite_transfer: JobStatus | None = msgspec.field(default=None, name="offsite-transfer")
 
     def items(self) -> Iterator[tuple[str, JobStatus]]:
         """Yield the name in JSON and the status of each job that is present."""

@@ -40,6 +40,7 @@ from ops.keeper.ldap_sync import LdapSync
 from ops.keeper.metadata_snapshots import SnapshotWriter
 from ops.keeper.notifications.delivery import EventDelivery
 from ops.keeper.notifications.event_targets import EventSender
+from ops.keeper.offsite.jobs import OffsiteJobs
 from ops.keeper.progress import ProgressEstimates
 from ops.keeper.reencoding.buckets import BucketReencoding
 from ops.keeper.reencoding.moved_groups import MovedGroupCleanup
@@ -187,6 +188,7 @@ class BackgroundJobs:
         )
         self.speeds = speeds.SpeedMonitor(clients.metastore, nodes, clients.topology, clients.clock)
         self.ldap = LdapSync(clients.metadata, clients.clock)
+        self.offsite = OffsiteJobs(clients, context)
         self.sites = SiteJobs(context, clients.keys)
         self.conditions = StoreConditions(
             may_delete=self._may_delete,
@@ -254,6 +256,7 @@ class BackgroundJobs:
             *self._checking_jobs(),
             *self._delivery_jobs(),
             *self.sites.declare(),
+            *self.offsite.declare(),
             *declare_lifecycle_jobs(self.lifecycle, self._estimates, self._may_commit),
             *self._bucket_jobs(),
         ]

@@ -42,7 +42,7 @@ from ops.monitoring.history_metrics import history_metric_families
 from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES, estimate_remaining_objects
 from ops.monitoring.postgres_metrics import postgres_metric_families
 from ops.monitoring.recovery_metrics import recovery_metric_families
-from ops.monitoring.site_metrics import site_metric_families
+from ops.monitoring.site_metrics import offsite_metric_families, site_metric_families
 from ops.monitoring.space_metrics import UsableSpace, space_metric_families
 from ops.runtime.metrics import MetricRows
 from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessResourceUsage
@@ -192,6 +192,7 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
     yield from _scrub_metrics(jobs.scrub or ScrubStatus())
     yield from _event_metrics(jobs.notifications.destinations if jobs.notifications else {})
     yield from site_metric_families(jobs.site)
+    yield from offsite_metric_families(jobs.offsite)
     yield from _replication_metrics(jobs.replication.replicated if jobs.replication else ())
     yield from _job_rate_metrics(jobs)
     yield from _job_activity_metrics(jobs)

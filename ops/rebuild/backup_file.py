@@ -16,7 +16,10 @@ from typing import Final
 import msgspec
 
 from gateway.metadata import keys
+from gateway.metadata.errors import SecretDecryptionFailed
 from gateway.metadata.records import RecordError, decode
+from gateway.metadata.sealing import SealingKey
+from gateway.metadata.sites.saved_settings import is_setting, to_saved
 from gateway.metadata.snapshots import (
     KeyChange,
     SnapshotPart,
@@ -171,6 +174,22 @@ class BackupFile:
         raise OperationFailed(
             "the metadata in the backup has no record of its cluster: use another backup"
         )
+
+    def read_settings(self) -> dict[bytes, bytes]:
+        """Return the identities, buckets and settings, with their secrets in plain text."""
+        sealing_key = SealingKey(self.read_cluster_key())
+        stored = {key: value for some in self.changes() for key, value in some if is_setting(key)}
+        saved = {}
+        for key, value in stored.items():
+            try:
+                record = None if value is None else to_saved(key, value, sealing_key.open)
+            except (RecordError, SecretDecryptionFailed) as error:
+                raise OperationFailed(
+                    f"the record {key!r} in the backup cannot be read: {error}"
+                ) from error
+            if record is not None:
+                saved[key] = record
+        return saved
 
     def restore(self, metadata: str, cluster_key: bytes, *, keep: bool) -> int:
         """Write the metadata to a new SQLite file, and return the number of keys written.

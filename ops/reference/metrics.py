@@ -16,6 +16,7 @@ from ops.keeper.job_status import (
     DeliveryCounts,
     JobStatuses,
     NotificationsStatus,
+    OffsiteStatus,
     RedundancyCount,
     RepairStatus,
     ReplicationCounts,
@@ -189,6 +190,7 @@ def _sample_counts() -> StoreCounts:
             ),
             notifications=NotificationsStatus(destinations={"hook": DeliveryCounts()}),
             site=SiteStatus(role="primary"),
+            offsite=OffsiteStatus(mode="copying"),
             replication=ReplicationJobStatus(replicated=[ReplicationCounts("b", "s/b")]),
         ),
     )

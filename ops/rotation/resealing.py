@@ -21,6 +21,7 @@ from gateway.metadata.records import (
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.settings.destinations import DestinationRecord
 from gateway.metadata.settings.remotes import RemoteRecord
+from gateway.metadata.sites.offsite import OffsiteRecord
 from gateway.metadata.sites.records import SiteRecord
 from ops.keeper.tolerant_reads import iter_readable
 from ops.rotation.steps import NotYet, RotationContext
@@ -41,6 +42,7 @@ SEALED_FIELDS: Final[Mapping[bytes, tuple[type[Record], str]]] = {
     keys.DESTINATIONS: (DestinationRecord, "authorization"),
     keys.REMOTES: (RemoteRecord, "secret"),
     keys.LDAP_SETTINGS: (LdapSettingsRecord, "sealed_password"),
+    keys.OFFSITE: (OffsiteRecord, "secret"),
     keys.SITE: (SiteRecord, "secret"),
 }
 """The type of the records under each prefix, and the field that holds their secret."""
@@ -104,5 +106,6 @@ async def list_exposed_secrets(metastore: Metastore, before_ms: int) -> dict[str
         "passwords": [
             *("LDAP lookup account" for _ in await read(keys.LDAP_SETTINGS)),
             *("link to the other site" for _ in await read(keys.SITE)),
+            *("secret key of the offsite copy" for _ in await read(keys.OFFSITE)),
         ],
     }

@@ -1,8 +1,9 @@
-"""Measures a standby site behind a link with a round trip of 50 ms.
+"""Measures a standby site and an offsite copy behind a link with a round trip of 50 ms.
 
-    python -m tests.bench.standby [--parts first-copy lag catch-up] [--large 300000]
+    python -m tests.bench.standby [--parts first-copy lag catch-up offsite] [--large 300000]
 
-Both sites, the link and the clients share this machine. `first-copy` includes MinIO if it is in PATH.
+Both sites, the link and the clients share this machine. `first-copy` includes MinIO if it is in PATH,
+and `offsite` needs it.
 """
 
 import argparse
@@ -24,6 +25,7 @@ from tests.bench._load import Target
 from tests.support.distant_link import DistantLink
 from tests.support.local_cluster import descendants
 from tests.support.minio_process import Mc, MinioProcess, minio_server, url_with_keys
+from tests.support.offsite_copy import OffsiteCopy
 from tests.support.site_pair import SitePair, linked
 from tests.support.store_process import StoreProcess, served_until_killed
 
@@ -102,6 +104,23 @@ def time_minio_first_copy(directory: Path) -> float:
         return time.monotonic() - began
 
 
+def measure_offsite(directory: Path) -> Iterator[Row]:
+    with (
+        unpaired_sites(directory) as sites,
+        minio_server(directory / "minio") as minio,
+        closing(OffsiteCopy(directory, minio, ROUND_TRIP_SECONDS)) as copy,
+    ):
+        put(sites.first, range(FIRST_COPY_OBJECTS))
+        began = time.monotonic()
+        copy.start(sites.first)
+        while not sites.first.admin("offsite", "status")["complete_ms"]:
+            time.sleep(1)
+        copied = time.monotonic()
+        assert sites.second.admin(*copy.restore)["copied"] == FIRST_COPY_OBJECTS
+        for case, seconds in (("copy", copied - began), ("restore", time.monotonic() - copied)):
+            yield {"case": f"offsite {case}", "per_second": round(FIRST_COPY_OBJECTS / seconds)}
+
+
 def measure_lag(directory: Path) -> Iterator[Row]:
     """Sample the age of the reported time, at half the PUT rate of the unpaired store."""
 
@@ -159,7 +178,10 @@ def measure_catch_up(directory: Path, count: int) -> Row:
 
 
 def main() -> None:
-    parser, parts = argparse.ArgumentParser(description=__doc__), ("first-copy", "lag", "catch-up")
+    parser, parts = (
+        argparse.ArgumentParser(description=__doc__),
+        ("first-copy", "lag", "catch-up", "offsite"),
+    )
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--parts", nargs="+", choices=parts, default=parts)
     parser.add_argument("--large", type=int, default=300_000)
@@ -168,6 +190,8 @@ def main() -> None:
         with tempfile.TemporaryDirectory() as name:
             if part == "catch-up":
                 rows += [measure_catch_up(Path(name), count) for count in (3000, options.large)]
+            elif part == "offsite":
+                rows += measure_offsite(Path(name)) if shutil.which("minio") else ()
             else:
                 rows += (measure_lag if part == "lag" else measure_first_copy)(Path(name))
     print(json.dumps(rows, indent=None if options.json else 1))

@@ -13,7 +13,7 @@ from tests.support.waiting import eventually
 
 INTERVAL = f"{12 * SCRAPE_SECONDS}s"
 BUILT_IN_VARIABLES = {"__rate_interval": INTERVAL, "__interval": INTERVAL, "__range": "1h"}
-UNUSED_FEATURES = re.compile("ostraka_(events|replication|site|standby|drive_class)_")
+UNUSED_FEATURES = re.compile("ostraka_(events|replication|site|standby|offsite|drive_class)_")
 """The metrics of features that the release does not use, and which therefore have no series."""
 
 

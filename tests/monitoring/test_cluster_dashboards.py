@@ -18,6 +18,7 @@ from tests.monitoring.expressions import hastened, panel_expressions, rules, wit
 from tests.monitoring.prometheus import Prometheus, binary, values
 from tests.support.aws_session import SESSION
 from tests.support.local_cluster import ClusterFailed, LocalCluster
+from tests.support.offsite_copy import copy_in_new_store
 from tests.support.replicated_buckets import SOURCE, replicate
 from tests.support.waiting import eventually
 from tests.support.webhook_server import WebhookServer, notify
@@ -95,6 +96,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         arn = running.admin("destination", "create", "hook", webhook.url, *url)["arn"]
         client = threading.Thread(target=load, args=(running, arn, stop))
         client.start()
+        with copy_in_new_store(tmp_path_factory.mktemp("offsite")) as copy:
+            running.admin("offsite", "start", *copy.access, *url)
         running.admin("site", "invite", "--address", running.endpoints[0], *url)
         running.admin("settings", "set", "--bucket-metrics", "5", *url)
         limit = ("--max-bytes", "1GiB", "--max-objects", "1000")

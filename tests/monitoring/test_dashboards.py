@@ -21,6 +21,7 @@ from ops.dashboards.pages import ALERTS
 from tests.monitoring.expressions import hastened, panel_expressions, rules, without_thresholds
 from tests.monitoring.prometheus import Prometheus, binary, values
 from tests.support.etcd_process import EtcdCluster
+from tests.support.offsite_copy import copy_in_new_store
 from tests.support.replicated_buckets import SOURCE, replicate
 from tests.support.small_disks import DISK_SIZE_BYTES, fill, run
 from tests.support.store_process import StoreProcess
@@ -125,6 +126,8 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         ]
         prometheus = Prometheus(folder, targets, quick).start()
         prometheus.wait_until("min(ostraka_remaining_tolerance) == 2")
+        with copy_in_new_store(folder) as copy:
+            copy.start(store)
         store.admin("site", "invite", "--address", store.endpoint)
         store.admin("settings", "set", "--bucket-metrics", "5")
         store.admin("bucket", "quota", "load", "--max-bytes", "1GiB", "--max-objects", "1000")

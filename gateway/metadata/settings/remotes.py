@@ -78,17 +78,7 @@ class Remotes(NamedRecords[RemoteRecord]):
         """
         if REMOTE_NAME_PATTERN.fullmatch(name) is None:
             raise RemoteInvalid("a name must have 1 to 80 letters, digits, dashes and underscores")
-        if _REGION_PATTERN.fullmatch(region) is None:
-            raise RemoteInvalid(
-                "a region must have 1 to 64 letters, digits, dashes and underscores"
-            )
-        if (
-            _ACCESS_KEY_PATTERN.fullmatch(access_key) is None
-            or _SECRET_PATTERN.fullmatch(secret_key) is None
-        ):
-            raise RemoteInvalid(
-                "the access key and secret key must be visible ASCII without spaces"
-            )
+        validate_credentials(access_key, secret_key, region)
         endpoint = normalize_store_url(url)
         if not await self._has_room(name, REMOTES_MAX):
             raise RemoteInvalid(f"the limit of {REMOTES_MAX} remotes is reached; delete one first")
@@ -113,6 +103,17 @@ class Remotes(NamedRecords[RemoteRecord]):
     def decrypt_secret_key(self, record: RemoteRecord) -> str:
         """Return a remote's decrypted secret key. Raises SecretDecryptionFailed."""
         return self._credentials.open(record.secret, keys.remote(record.name)).decode()
+
+
+def validate_credentials(access_key: str, secret_key: str, region: str) -> None:
+    """Raise RemoteInvalid unless requests can be signed with these values."""
+    if _REGION_PATTERN.fullmatch(region) is None:
+        raise RemoteInvalid("a region must have 1 to 64 letters, digits, dashes and underscores")
+    if (
+        _ACCESS_KEY_PATTERN.fullmatch(access_key) is None
+        or _SECRET_PATTERN.fullmatch(secret_key) is None
+    ):
+        raise RemoteInvalid("the access key and secret key must be visible ASCII without spaces")
 
 
 def normalize_store_url(url: str) -> str:

@@ -34,16 +34,18 @@ class SiteFence:
         self._metastore = metastore
         self._transactions = transactions
         self._portable = portable
-        self.is_paired = False
+        self.is_paired = self.has_offsite = False
         self.seems_read_only = False
         """Whether the site refuses writes, according to a watch that may be late."""
 
     def on_change(self, key: bytes, value: bytes | None) -> None:
         if key == keys.SITE:
             self.is_paired = value is not None
-            self._transactions.fence = self._run if self.is_paired else None
+        elif key == keys.OFFSITE:
+            self.has_offsite = value is not None
         elif key == keys.READ_ONLY_SITE:
             self.seems_read_only = value is not None
+        self._transactions.fence = self._run if self.is_paired or self.seems_read_only else None
 
     async def is_read_only(self) -> bool:
         return (await self._metastore.get_many([keys.READ_ONLY_SITE]))[0] is not None

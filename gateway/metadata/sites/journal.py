@@ -25,6 +25,8 @@ from placement.metastore.interface import (
     Operation,
     Put,
     Range,
+    Txn,
+    key_absent_condition,
     prefix_end,
 )
 from placement.metastore.transactions import EVERYTHING_AFTER
@@ -36,6 +38,11 @@ KEYS_PER_PAGE: Final = 2000
 KEYS_PER_ENTRY: Final = 500
 _ENTRIES_PER_READ: Final = 32
 DELETE_JOURNAL: Final = DeleteRange(keys.SITE_JOURNAL, prefix_end(keys.SITE_JOURNAL))
+
+
+def release_journal_txn(other_reader: bytes) -> Txn:
+    """Return the write that deletes the journal, unless the record of its other reader exists."""
+    return Txn((key_absent_condition(other_reader),), (DELETE_JOURNAL,))
 
 
 class Gap(StrEnum):
@@ -63,6 +70,7 @@ class Journal(NamedTuple):
     incarnation: int
     present: int
     is_unconfirmed: bool
+    cluster_id: bytes
 
     @property
     def head(self) -> JournalHead | None:
@@ -107,6 +115,7 @@ async def read_journal(metastore: Metastore) -> Journal:
         records[0].incarnation if records else 0,
         head.revision,
         is_unconfirmed=bool(rebuilt.kvs),
+        cluster_id=records[0].cluster_id if records else b"",
     )
 
 

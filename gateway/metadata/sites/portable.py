@@ -57,7 +57,7 @@ _KINDS: Final = {
 }
 
 
-def _kind_of(key: bytes) -> _Kind | None:
+def kind_of(key: bytes) -> _Kind | None:
     """Return how to convert a key's record, or None if its bytes are the same at every site."""
     if key.startswith(keys.IDENTITIES) and key.split(b"/")[2:3] == [b"e"]:
         return _Kind(IamRecord, {})
@@ -73,12 +73,12 @@ def _is_local(record: Record | None) -> bool:
 
 def decode_portable(key: bytes, value: bytes | None) -> Record | bytes | None:
     """Decode a portable value for a comparison, as two releases may encode it differently."""
-    kind = _kind_of(key)
+    kind = kind_of(key)
     return value if kind is None or value is None else decode(kind.record_type, value)
 
 
 def without_secret(key: bytes, value: bytes | None) -> Record | bytes | None:
-    kind, record = _kind_of(key), decode_portable(key, value)
+    kind, record = kind_of(key), decode_portable(key, value)
     if kind and kind.secret_field and isinstance(record, Record):
         return replace(record, **{kind.secret_field: b""})
     return record
@@ -116,7 +116,7 @@ class PortableSettings:
             portable = encode(StoreSettings())
         if portable is None and key == keys.account(keys.ROOT_ACCOUNT_ID):
             raise RecordError("the other site has no root account")
-        if (kind := _kind_of(key)) is None or portable is None:
+        if (kind := kind_of(key)) is None or portable is None:
             return portable
         new = decode(kind.record_type, portable)
         old = None if stored is None else decode(kind.record_type, stored)
@@ -134,7 +134,7 @@ class PortableSettings:
         return encode(replace(new, **fields))
 
     def _project(self, key: bytes, stored: bytes | None) -> Record | bytes | None:
-        if (kind := _kind_of(key)) is None or stored is None:
+        if (kind := kind_of(key)) is None or stored is None:
             return stored
         record = decode(kind.record_type, stored)
         if _is_local(record):

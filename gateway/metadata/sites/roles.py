@@ -10,7 +10,7 @@ from gateway.metadata import keys
 from gateway.metadata.errors import SiteError
 from gateway.metadata.identities.credentials import CredentialFactory
 from gateway.metadata.records import decode, encode
-from gateway.metadata.sites.journal import DELETE_JOURNAL, read_journal
+from gateway.metadata.sites.journal import read_journal, release_journal_txn
 from gateway.metadata.sites.records import (
     Checkpoint,
     Divergence,
@@ -82,7 +82,7 @@ class SiteRoles:
 
     async def remove(self, old: SiteEntry) -> None:
         own = (keys.SITE, keys.READ_ONLY_SITE, keys.STANDBY_PROGRESS, keys.COMPARISON_REQUEST)
-        await self._commit(old, (*map(DeleteRange, own), DELETE_JOURNAL))
+        await self._commit(old, (*map(DeleteRange, own), release_journal_txn(keys.OFFSITE)))
 
     async def yield_to(self, site: SiteEntry, peer: SiteState) -> bool:
         """Become the peer's standby if it has been promoted since, and return whether it has."""

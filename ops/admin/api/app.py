@@ -26,6 +26,7 @@ from ops.admin.api import (
     identities,
     ldap,
     maintenance,
+    offsite,
     rate_limits,
     reencoding,
     sites,
@@ -59,6 +60,7 @@ ROUTERS: Final = (
     maintenance.router,
     rate_limits.router,
     sites.router,
+    offsite.router,
     _schema_router,
 )
 

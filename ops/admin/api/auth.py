@@ -91,14 +91,15 @@ async def _identify_caller(metadata: Metadata, principal: Principal) -> AdminCal
     return AdminCaller(principal, rights, principal.provenance.person or principal.arn)
 
 
-async def read_body(request: Request) -> bytes:
-    """Read a request's body. Raises AdminError as soon as it exceeds `BODY_BYTES_MAX`."""
-    body = b""
+async def read_body(request: Request, limit_bytes: int) -> bytes:
+    """Read a request's body. Raises AdminError as soon as it exceeds the limit."""
+    received = bytearray()
     async for chunk in request.stream():
-        body += chunk
-        if len(body) > BODY_BYTES_MAX:
-            message = f"The request body is larger than {BODY_BYTES_MAX} bytes."
-            raise AdminError(413, "EntityTooLarge", message, "body_too_large", most=BODY_BYTES_MAX)
+        received += chunk
+        if len(received) > limit_bytes:
+            message = f"The request body is larger than {limit_bytes} bytes."
+            raise AdminError(413, "EntityTooLarge", message, "body_too_large", most=limit_bytes)
+    body = bytes(received)
     request._body = body  # noqa: SLF001 - Starlette's cache, from which FastAPI reads the body
     return body
 

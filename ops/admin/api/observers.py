@@ -10,7 +10,7 @@ from ops.admin.errors import AdminError
 
 _READABLE_PATHS: Final = """
     caller openapi.json status doctor clock history requests request-counts lost-objects
-    object-shards site drives ok-to-stop settings schemes storage-classes usage tenant-usage
+    object-shards site offsite drives ok-to-stop settings schemes storage-classes usage tenant-usage
     accounts accounts/{name}/quota administrators access-keys/{access_key} kms-keys
     ldap/settings ldap/users ldap/attachments ldap/keys rate-limits rate-limits/{kind}/{name:path}
     buckets bucket-sizes bucket-schemes/{bucket} deleted-buckets buckets/{name}

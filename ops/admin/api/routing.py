@@ -16,7 +16,13 @@ from fastapi.routing import APIRoute
 
 from gateway.metadata.identities.admin_grants import AdminRights
 from ops.admin.api.audited_names import format_audited_entities
-from ops.admin.api.auth import AdminCaller, authenticate, read_body, require_signed_body
+from ops.admin.api.auth import (
+    BODY_BYTES_MAX,
+    AdminCaller,
+    authenticate,
+    read_body,
+    require_signed_body,
+)
 from ops.admin.api.observers import OBSERVER_ROUTES, observer_denied
 from ops.admin.api.rejections import translate_errors
 from ops.admin.api.root_keys import RootKeyCache
@@ -24,6 +30,7 @@ from ops.admin.backend.backend import AdminBackend
 from ops.admin.errors import AdminError, ErrorResponse
 
 JSON: Final = "application/json"
+_LARGE_BODY_BYTES_MAX: Final = {"/api/v1/settings-restore": 512 << 20}
 _PATHS_SERVED_IN_OUTAGE: Final = ("/api/v1/status", "/api/v1/doctor")
 """The routes that accept root's cached access keys while the metadata is unavailable."""
 
@@ -125,11 +132,12 @@ class SignedRoute(APIRoute):
             caller, signed_sha256 = await authenticate(
                 request, clients.metadata, clients.clock, find_identity
             )
-            body = await read_body(request)
+            is_administrator = caller.rights is AdminRights.ADMINISTRATOR
+            limits = _LARGE_BODY_BYTES_MAX if is_administrator else {}
+            body = await read_body(request, limits.get(self.path, BODY_BYTES_MAX))
             request.state.identity = format_audited_entities(body)
             require_signed_body(signed_sha256, body)
             request.state.caller, request.state.requester = caller, caller.name
-            is_administrator = caller.rights is AdminRights.ADMINISTRATOR
             if not is_administrator and (request.method, self.path) not in OBSERVER_ROUTES:
                 raise observer_denied()
             return await handle(request)

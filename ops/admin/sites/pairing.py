@@ -14,6 +14,7 @@ from gateway.metadata.limit_records import StoreSettings
 from gateway.metadata.records import encode
 from gateway.metadata.settings.remotes import normalize_store_url
 from gateway.metadata.sites.journal import new_journal_writes, read_journal
+from gateway.metadata.sites.offsite import read_offsite
 from gateway.metadata.sites.records import (
     Checkpoint,
     ComparisonRequest,
@@ -63,7 +64,8 @@ async def require_site(clients: Clients) -> SiteEntry:
 async def invite(clients: Clients, address: str, region: str, *, replaces: bool) -> Invitation:
     """Make this store a primary that waits for a standby."""
     roles, address = clients.metadata.site_roles, normalize_store_url(address)
-    await _require_finished_upgrade(clients)
+    await require_finished_upgrade(clients)
+    await _require_no_restore(clients)
     site, secret = await roles.read(), clients.randomness.token(SECRET_SIZE_BYTES)
     if site is not None and site.state.role is not SiteRole.PRIMARY:
         raise refusal("This site is not the primary, so it cannot invite another.", "site_standby")
@@ -76,7 +78,7 @@ async def invite(clients: Clients, address: str, region: str, *, replaces: bool)
         state=state, secret=roles.seal_secret(secret), region=region, invitation_ends_ms=expires_ms
     )
     journal = await read_journal(clients.metastore)
-    writes = () if site else new_journal_writes(journal, clients.randomness.token(8))
+    writes = () if journal.stored else new_journal_writes(journal, clients.randomness.token(8))
     await roles.save(site, record, progress_write(_FIRST_COPY), *writes)
     token = base64.urlsafe_b64encode(msgspec.msgpack.encode((address, secret))).decode()
     return Invitation(_TOKEN_PREFIX + token.rstrip("="), expires_ms)
@@ -87,10 +89,11 @@ async def join(
 ) -> None:
     """Make this store the standby of the site that has issued the token."""
     roles, (primary, invitation) = clients.metadata.site_roles, _parse_token(token)
-    await _require_finished_upgrade(clients)
+    await require_finished_upgrade(clients)
+    await _require_no_restore(clients)
     site, address = await roles.read(), normalize_store_url(address)
     checked_at = (await read_journal(clients.metastore)).present
-    if (site is not None or await _has_contents(clients)) and not replaces:
+    if (site is not None or await has_contents(clients)) and not replaces:
         message = (
             "This store has buckets, users or another site already. With --replace, the primary's"
             " take their place, and objects that only this store has move to a bucket of kept writes."
@@ -117,7 +120,8 @@ async def join(
     )
     await change_settings(clients.metadata, _with_default_history)
     if site is not None and site.state.role is SiteRole.STANDBY:
-        await roles.save(site, record)
+        # The primary may be another store, for which the earlier time means nothing.
+        await roles.save(site, record, progress_write(replace(site.progress, complete_ms=0)))
         return
     # Even an empty store may take a write until the record is saved.
     own_revision = 0 if replaces else checked_at
@@ -148,7 +152,12 @@ def _parse_token(token: str) -> tuple[str, bytes]:
     return normalize_store_url(address), secret
 
 
-async def _has_contents(clients: Clients) -> bool:
+async def _require_no_restore(clients: Clients) -> None:
+    if (offsite := await read_offsite(clients.metastore)) and offsite.record.mode.is_read_only:
+        raise refusal("This store's restore is not finished.", "offsite_restoring")
+
+
+async def has_contents(clients: Clients) -> bool:
     entities = keys.identity(keys.ROOT_ACCOUNT_ID, "")
     service_accounts = keys.service_accounts_prefix(keys.ROOT_ACCOUNT_ID, None)
     for prefix in (
@@ -160,11 +169,11 @@ async def _has_contents(clients: Clients) -> bool:
     return len(await clients.metadata.accounts.list()) > 1
 
 
-async def _require_finished_upgrade(clients: Clients) -> None:
+async def require_finished_upgrade(clients: Clients) -> None:
     await clients.topology.refresh()
     if clients.topology.map.stored_format < NEWEST_FORMAT:
         message = (
-            "An earlier release would accept writes at a standby site. Run"
+            "An earlier release would ignore a standby site or an offsite copy. Run"
             " `ostraka admin upgrade finish` first."
         )
         raise AdminError(409, "UpgradeIncomplete", message, "upgrade_unfinished")

@@ -6,10 +6,7 @@ from typing import Final
 
 import msgspec
 
-from gateway.metadata import keys
-from gateway.metadata.buckets.replication import start_backfill, unpack_replication
 from gateway.metadata.errors import SiteError
-from gateway.metadata.records import BucketRecord
 from gateway.metadata.sites.journal import new_journal_writes, read_journal
 from gateway.metadata.sites.records import Position, SiteRole, SiteState, StandbyProgress, Takeover
 from gateway.metadata.sites.roles import SiteEntry, progress_write
@@ -17,9 +14,8 @@ from gateway.sites.client import SiteClient, connect_to_peer
 from gateway.sites.hand_over import HAND_OVER_SECONDS, cancel_hand_over
 from gateway.sites.messages import GetProgress, HandOver
 from ops.admin.sites.pairing import refusal, require_site
-from ops.keeper.tolerant_reads import iter_readable
+from ops.keeper.replication.takeover import queue_unreplicated_versions
 from ops.store.clients import Clients
-from placement.ids import BucketId
 
 _POLL_SECONDS: Final = 0.1
 
@@ -54,7 +50,7 @@ async def promote(clients: Clients, *, force: bool) -> Promotion:
             " as it is, run `ostraka admin site remove`."
         )
         raise refusal(message, "site_first_copy")
-    await _queue_unreplicated_versions(clients)
+    await queue_unreplicated_versions(clients.metastore, clients.clock.now_ms())
     if not force:
         with closing(_connect(clients, site)) as client:
             progress = await _take_last_changes(clients, site, client)
@@ -73,7 +69,7 @@ async def promote(clients: Clients, *, force: bool) -> Promotion:
 async def remove_peer(clients: Clients) -> None:
     """Forget the other site, and accept writes."""
     if (site := await require_site(clients)).state.role is SiteRole.STANDBY:
-        await _queue_unreplicated_versions(clients)
+        await queue_unreplicated_versions(clients.metastore, clients.clock.now_ms())
     await clients.metadata.site_roles.remove(site)
 
 
@@ -119,16 +115,6 @@ async def _greet_peer(clients: Clients) -> SiteState | None:
             log.warning("the other site does not know of the promotion yet: %s", error)
             return None
     return client.peer
-
-
-async def _queue_unreplicated_versions(clients: Clients) -> None:
-    """Have bucket replication look for the versions that only the old primary had queued."""
-    async for kv, record in iter_readable(clients.metastore, BucketRecord, keys.BUCKETS, 200):
-        name = kv.key.removeprefix(keys.BUCKETS).decode()
-        rules = unpack_replication(record.replication, name)
-        for destination in rules.destinations if rules and not keys.is_deleted_bucket(name) else ():
-            queue = keys.replication_queue_prefix(BucketId(record.bucket_id), destination)
-            await start_backfill(clients.metastore, queue, name, clients.clock.now_ms())
 
 
 def _connect(clients: Clients, site: SiteEntry) -> SiteClient:

@@ -3,6 +3,7 @@
 import json
 import tempfile
 import time
+from base64 import b64encode
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
@@ -12,6 +13,7 @@ import msgspec
 import typer
 
 from ops.admin.metadata_copy import SnapshotIndex, SnapshotPartData
+from ops.admin.sites.settings_restore import RestoredSettings
 from ops.cli.admin.client import find_admin_port
 from ops.cli.admin.cluster_gateway import find_gateway
 from ops.cli.admin.direct import run
@@ -34,6 +36,7 @@ from ops.text.units import size_text
 from placement.errors import MetastoreUnavailable
 
 ROTATION_WAIT_SECONDS = 90
+_LOAD_SECONDS = 1800.0
 backup_app = typer.Typer(
     help="Back up and restore metadata and keys. Objects stay on the drives.", no_args_is_help=True
 )
@@ -132,6 +135,22 @@ def restore(
         else:
             document, lines = _restore_directory(file, directory.absolute())
     typer.echo(json.dumps(document) if as_json else "\n".join(lines))
+
+
+@command(backup_app, "restore-settings")
+def restore_settings(options: AdminOptions, file: ExistingBackup) -> None:
+    """Restore users, keys, empty buckets and settings into a running store on new drives."""
+    with closing(BackupFile(file)) as backup:
+        body = {"records": b64encode(msgspec.msgpack.encode(backup.read_settings())).decode()}
+    done = options.request(
+        RestoredSettings, "POST", "/api/v1/settings-restore", body, _LOAD_SECONDS
+    )
+    message = (
+        f"Restored {done.accounts:,} accounts, {done.access_keys:,} access keys and {done.buckets:,}"
+        f" empty buckets as of {time_text(backup.manifest.as_of_ms)}. Revoke again any access that"
+        " was revoked since. `ostraka import` copies objects from a replica."
+    )
+    print_outcome(done, message, as_json=options.as_json)
 
 
 def _restore_directory(file: Path, directory: Path) -> tuple[dict[str, object], list[str]]:

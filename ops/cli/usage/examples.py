@@ -135,6 +135,11 @@ EXAMPLES: Final = {
     "admin site promote": """
         ostraka admin site promote
         ostraka admin site promote --force""",
+    "admin offsite start": "ostraka admin offsite start https://s3.example.net/copy --access-key KEY --secret-key-file secret",
+    "admin offsite status": "ostraka admin offsite status",
+    "admin offsite compare": "ostraka admin offsite compare --read-data",
+    "admin offsite restore": "ostraka admin offsite restore https://s3.example.net/copy --access-key KEY --secret-key-file secret --old-key-file cluster.key",
+    "admin offsite stop": "ostraka admin offsite stop",
     "admin site remove": "ostraka admin site remove",
     "admin bucket reencode": """
         ostraka admin bucket reencode archive --dry-run
@@ -294,6 +299,7 @@ EXAMPLES: Final = {
     "admin remote delete": "ostraka admin remote delete offsite",
     "admin replication resync": "ostraka admin replication resync photos --to offsite/photos",
     "admin backup create": "ostraka admin backup create /backup/ostraka.tar",
+    "admin backup restore-settings": "ostraka admin backup restore-settings /backup/ostraka.tar",
     "admin backup check": "ostraka admin backup check /backup/ostraka.tar",
     "admin backup restore": "ostraka admin backup restore /backup/ostraka.tar /srv/ostraka",
 }

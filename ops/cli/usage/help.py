@@ -38,7 +38,7 @@ _COMMAND_HEADINGS: Final = {
     "ostraka admin": {
         "Monitoring": "status doctor top trace speedtest clock",
         "Users and access": "user access-key group role policy ldap administrator account limit",
-        "Buckets and objects": "bucket object destination remote replication site kms-key",
+        "Buckets and objects": "bucket object destination remote replication site offsite kms-key",
         "Drives and settings": "drive scheme settings",
         "Clusters": "node map init key migrate metadata",
         "Maintenance": "ok-to-stop upgrade secrets",

@@ -22,6 +22,8 @@ _OPTION_NAME: Final = re.compile(r"--[A-Za-z_-]{1,32}|-[A-Za-z]")
 _ADVICE: Final = {
     "ostraka": {
         "join": "did you mean `ostraka up --join TOKEN`?",
+        "start stop": "`ostraka serve DIR` starts a store, and Ctrl-C or SIGTERM stops it",
+        "status": "did you mean `ostraka admin status`?",
         "mb rb ls cp rm": "use the web console or any S3 client, such as `aws s3 mb s3://BUCKET`",
     },
     "ostraka admin": {

@@ -9,6 +9,7 @@ from gateway.kms.ring import KeyRing
 from gateway.metadata import keys
 from gateway.metadata.errors import SiteError
 from gateway.metadata.sites.journal import DELETE_JOURNAL
+from gateway.metadata.sites.offsite import OffsiteMode, read_offsite
 from gateway.metadata.sites.records import Position, SiteRole, StandbyProgress
 from gateway.metadata.sites.roles import SiteEntry, progress_write
 from gateway.metadata.transactions.space_reserve import USE_RESERVE
@@ -63,7 +64,7 @@ class SiteJobs:
                 "site-journal",
                 self._save_changes,
                 JOURNAL_SECONDS,
-                is_idle=lambda _: not fence.is_paired,
+                is_idle=lambda _: not (fence.is_paired or fence.has_offsite),
                 election="site",
             ),
             Job(
@@ -107,13 +108,15 @@ class SiteJobs:
         self._reporter = None
 
     async def _save_changes(self) -> bool:
-        if (site := await self._roles.read()) is None:
-            return False
-        checkpoint = site.progress.checkpoint
-        if site.state.role is not SiteRole.STANDBY:
-            return await self._journal.step(checkpoint.position)
-        if checkpoint.own_changes is not None:
-            return await self._journal.step(Position())
+        site = await self._roles.read()
+        if site is None or site.state.role is not SiteRole.STANDBY:
+            confirmed = {keys.SITE: site.progress.checkpoint.position} if site else {}
+            offsite = await read_offsite(self._metadata.metastore)
+            if offsite and offsite.record.mode is OffsiteMode.COPYING:
+                confirmed[keys.OFFSITE] = offsite.progress.checkpoint.position
+            return bool(confirmed) and await self._journal.step(confirmed)
+        if site.progress.checkpoint.own_changes is not None:
+            return await self._journal.step({keys.SITE: Position()})
         if await has_keys(self._metadata.metastore, keys.SITE_JOURNAL):
             await self._write(site, DELETE_JOURNAL)
         return False

@@ -1,12 +1,11 @@
-"""Saves the keys that have changed at the primary, until the standby has confirmed them."""
+"""Saves the keys that have changed, until the standby and the offsite copy have them."""
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
-from gateway.metadata import keys
 from gateway.metadata.records import RecordError, encode
 from gateway.metadata.sites.journal import (
     ENTRIES,
@@ -59,9 +58,14 @@ class JournalWriter:
         self._metastore = metastore
         self._randomness = randomness
         self._has_run = False
+        self._readers: Sequence[bytes] = ()
 
-    async def step(self, confirmed: Position) -> bool:
-        """Save a page of changes, and drop those up to `confirmed`. Return whether more is due."""
+    async def step(self, confirmed: Mapping[bytes, Position]) -> bool:
+        """Save a page of changes, and drop the confirmed ones. Return whether more is due.
+
+        `confirmed` has each reader's position, by the key of the reader's record.
+        """
+        self._readers = tuple(confirmed)
         journal, run = await read_journal(self._metastore), self._randomness.token(8)
         try:
             head = journal.head
@@ -75,7 +79,9 @@ class JournalWriter:
             oldest = (DeleteRange(each.key) for each in journal.runs[:-_RUNS_MAX])
             self._has_run = await self._commit(journal, (Put(RUNS + run, b""), *oldest))
             return True
-        needed_after = confirmed.revision if journal.has_passed(confirmed) else 0
+        needed_after = min(
+            each.revision if journal.has_passed(each) else 0 for each in confirmed.values()
+        )
         return await self._trim(journal, head, needed_after) or await self._extend(journal, head)
 
     async def _trim(self, journal: Journal, head: JournalHead, needed_after: int) -> bool:
@@ -97,7 +103,7 @@ class JournalWriter:
         try:
             changes = await watch_changes(self._metastore, journal, head.end)
         except RevisionCompacted:
-            log.warning("changes were compacted before they were saved for the standby site")
+            log.warning("changes were compacted before they were saved in the journal")
             head = replace(head, start=journal.present, end=journal.present)
             return await self._commit(journal, (Put(HEAD, encode(head)),))
         if journal.stored and journal.stored.mod_revision == journal.present == head.end + 1:
@@ -115,5 +121,5 @@ class JournalWriter:
 
     async def _commit(self, journal: Journal, writes: Sequence[Operation]) -> bool:
         unchanged = key_unchanged_since_read_condition(HEAD, journal.stored)
-        txn = Txn((unchanged, key_exists_condition(keys.SITE)), tuple(writes))
+        txn = Txn((unchanged, *map(key_exists_condition, self._readers)), tuple(writes))
         return (await self._metastore.txn(txn)).succeeded

@@ -1,4 +1,4 @@
-"""The standby's own metadata, as the keeper that copies to it reads and writes it."""
+"""This site's metadata, as the keeper of a standby or an offsite copy reads and writes it."""
 
 from collections.abc import Awaitable, Callable
 
@@ -67,5 +67,5 @@ class LocalSite:
         in_term = key_unchanged_condition(keys.STANDBY_TERM, self.term)
         outcome = await send(Txn((*txn.compares, in_term), txn.success))
         if not outcome.succeeded and outcome.certain and not await self.is_in_term():
-            raise SiteError("this keeper no longer copies from the primary")
+            raise SiteError("this keeper no longer runs the copy")
         return outcome

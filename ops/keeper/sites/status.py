@@ -49,10 +49,10 @@ async def describe_site(metadata: Metadata, site: SiteEntry | None) -> SiteStatu
         failed=progress.failed,
         failure=progress.failure,
         peer_error=progress.peer_error,
-        comparison=_describe_comparison(running) if running and not running.ended_ms else None,
+        comparison=describe_comparison(running) if running and not running.ended_ms else None,
         comparison_request=request.token.hex() if request else "",
         comparison_error=progress.comparison_error,
-        last_comparison=_describe_comparison(last) if last else None,
+        last_comparison=describe_comparison(last) if last else None,
         comparison_age_seconds=max(now_ms - last.ended_ms, 0) / 1000 if last else None,
         bucket_without_history=progress.bucket_without_history,
         kept_bucket=kept_bucket,
@@ -67,7 +67,7 @@ def _phase_of(progress: StandbyProgress) -> str:
     return FOLLOWING if progress.confirmed.run else REJOINING
 
 
-def _describe_comparison(found: Comparison) -> SiteComparison:
+def describe_comparison(found: Comparison) -> SiteComparison:
     return SiteComparison(
         request=found.request.hex(),
         started_ms=found.started_ms,

@@ -1,4 +1,4 @@
-"""A cluster as the primary of one machine, and then as its standby."""
+"""A cluster as a primary, as a standby, and at both ends of an offsite copy."""
 
 from pathlib import Path
 
@@ -7,7 +7,9 @@ import pytest
 from tests.functional.bucket_history.generator.bucket import Bucket
 from tests.functional.bucket_history.generator.run import PORTABLE_STEPS, run_steps
 from tests.functional.bucket_history.generator.stores import history_cluster
-from tests.support.site_pair import linked, site_store
+from tests.functional.sites.test_standby import fill
+from tests.support.offsite_copy import catch_up, copy_in_new_store
+from tests.support.site_pair import linked, read_store, site_store
 from tests.support.store_process import StoreProcess
 
 
@@ -40,3 +42,32 @@ def test_a_cluster_and_one_machine_swap_roles(tmp_path: Path, metadata: str) -> 
             sites.assert_equal()
             codes = {each["code"] for each in store.admin("status")["health"]["problems"]}
             assert "site_is_standby" in codes
+
+
+@pytest.mark.faults
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("metadata", ["etcd", "postgres"])
+def test_an_offsite_copy_moves_from_one_machine_to_a_cluster_and_back(
+    tmp_path: Path, metadata: str
+) -> None:
+    directory = tmp_path / "cluster"
+    with (
+        history_cluster(directory, metadata, gateways=1) as cluster,
+        copy_in_new_store(tmp_path) as copy,
+    ):
+        store = StoreProcess(
+            directory, endpoint=cluster.endpoints[0], admin_url=cluster.admin_urls[0]
+        )
+        with copy.new_store() as machine:
+            machine.admin("kms-key", "create", "own")
+            fill(machine, "first")
+            copy.start(machine)
+            catch_up(machine)
+            store.admin(*copy.restore)
+            assert read_store(store) == read_store(machine)
+        copy.start(store, "--replace")
+        store.client().put_object(Bucket="first", Key="large", Body=b"from the cluster")
+        catch_up(store)
+        with copy.restored() as machine:
+            assert read_store(machine) == read_store(store)
+        store.admin("offsite", "stop", "--yes")

@@ -20,6 +20,7 @@ from tests.support.site_pair import (
     read_versions,
     two_sites,
 )
+from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
 ENCRYPTIONS = {
@@ -43,10 +44,10 @@ def upload_parts(s3: Any, count: int, encryption: dict[str, str], **named: str) 
     s3.complete_multipart_upload(**named, **key, MultipartUpload={"Parts": parts})
 
 
-def fill(sites: SitePair, name: str) -> None:
-    s3 = sites.first.client()
+def fill(store: StoreProcess, name: str) -> None:
+    s3 = store.client()
     s3.create_bucket(Bucket=name)
-    sites.first.admin("bucket", "compression", name, "on")
+    store.admin("bucket", "compression", name, "on")
     for kind, encryption in ENCRYPTIONS.items():
         for size in (0, 10, 200_000):
             s3.put_object(Bucket=name, Key=f"{kind}/{size}", Body=bytes(size), **encryption)
@@ -66,14 +67,14 @@ def fill(sites: SitePair, name: str) -> None:
 def sites(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SitePair]:
     with two_sites(tmp_path_factory.mktemp("sites")) as pair:
         pair.first.admin("kms-key", "create", "own")
-        fill(pair, "before")
+        fill(pair.first, "before")
         pair.connect()
         pair.catch_up()
         yield pair
 
 
 def test_every_kind_of_object_follows_from_before_and_after_the_pairing(sites: SitePair) -> None:
-    fill(sites, "after")
+    fill(sites.first, "after")
     sites.catch_up()
     sites.assert_equal()
     found = sites.second.admin("site", "compare", "--read-data")

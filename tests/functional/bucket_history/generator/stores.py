@@ -78,7 +78,8 @@ def generator_store(
         credentials = ("--access-key", access_key, "--secret-key-file", str(secret))
         store.admin("remote", "create", REMOTE, store.endpoint, *credentials)
         yield store
-        assert store.stop() == 0
+        if store.directory.exists():  # unless the test has destroyed the store
+            assert store.stop() == 0
     finally:
         if store.process:
             store.read(0)

@@ -32,7 +32,7 @@ def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]
     ("typed", "way_out"),
     [
         ("serv store", "did you mean serve?"),
-        ("status", "did you mean `ostraka admin status` or `ostraka admin site status`?"),
+        ("status", "did you mean `ostraka admin status`?"),
         ("serve", "needs DIR"),
         ("serve new --prot 9000", "did you mean --port?"),
         ("serve new --port nine", "--port: must be a whole number"),

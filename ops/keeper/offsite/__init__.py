@@ -1,0 +1,1 @@
+"""Keeps a copy of the whole store in a bucket at an S3 provider, and restores it."""
