@@ -19,6 +19,8 @@ from placement.failure_margins import margins_of
 from placement.hashing import drive_accepts_writes
 from placement.ids import DriveId
 
+READ_ONLY_SITE_HEADER: Final = "x-ostraka-read-only-site"
+"""Tells the console that the site refuses writes, which any anonymous write reveals too."""
 _PROCESS_HEALTH_PATHS: Final = ("health/live", "health/ready")
 _READ_HEALTH_PATH: Final = "health/cluster/read"
 _PATHS: Final = frozenset({*_PROCESS_HEALTH_PATHS, _READ_HEALTH_PATH, "health/cluster"})
@@ -49,7 +51,8 @@ class MinioHealth:
 
     async def __call__(self, request: S3Request) -> S3Response:
         if request.key in _PROCESS_HEALTH_PATHS:
-            return S3Response(200)
+            is_read_only = self._context.metadata.site_fence.seems_read_only
+            return S3Response(200, [(READ_ONLY_SITE_HEADER, "true")] if is_read_only else [])
         if request.query.get("maintenance") == "true":
             # This asks whether the server may be stopped, which a gateway cannot promise.
             return S3Response(412)

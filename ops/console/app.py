@@ -48,6 +48,7 @@ from ops.console.pages import (
 from ops.console.pages.login import SESSION_COOKIE, LoginPages
 from ops.console.session import SessionCookies
 from ops.console.sign_in import OidcSignInFlow
+from ops.console.standby import StandbyProbe
 from ops.console.static_files import ConsoleFiles
 from ops.console.store import ConsoleError, CredentialsInvalid, StoreClient, StoreEndpoints
 from ops.console.views.bucket_history import describe_requester, describe_settings
@@ -97,7 +98,9 @@ class Console:
         sessions: SessionCookies,
         clock: Clock,
         sign_in: OidcSignInFlow | None = None,
+        standby: StandbyProbe | None = None,
     ) -> None:
+        self._standby = standby
         self._endpoints = endpoints
         self._sessions = sessions
         self._clock = clock
@@ -125,6 +128,7 @@ class Console:
             "texts_for_scripts": texts_for_scripts,
             "static": self._files.address,
             "today": lambda: date_in_days(clock),
+            "is_standby": lambda: standby is not None and standby.is_standby,
             "file_type": file_type,
             "list_policy_warnings": list_policy_warnings,
             "connection_snippets": connection_snippets,
@@ -170,6 +174,7 @@ class Console:
                 renewed = await self._login.renew(request, session)
                 if renewed is not None:
                     return renewed
+            await self._refresh_site_role(request)
             store = StoreClient(self._endpoints, session, self._clock, request.url.hostname or "")
             try:
                 return await handler(request, store)
@@ -185,6 +190,10 @@ class Console:
                 store.close()
 
         return handle
+
+    async def _refresh_site_role(self, request: Request) -> None:
+        if self._standby is not None and not is_script_request(request):
+            await self._standby.refresh()
 
     def _render_page(
         self, request: Request, template: str, status: int = 200, **context: Any
@@ -208,6 +217,7 @@ class Console:
         return page
 
     async def _not_found(self, request: Request, exception: Exception) -> Response:
+        await self._refresh_site_role(request)
         error = ConsoleError(
             getattr(exception, "status_code", 404), "", translate("error_page.not_found")
         )

@@ -15,6 +15,7 @@ from ops.config.sign_in_settings import SignInSettings
 from ops.console.app import Console
 from ops.console.session import SessionCookies
 from ops.console.sign_in import OidcSignInFlow
+from ops.console.standby import StandbyProbe
 from ops.console.store import StoreEndpoints
 from ops.processes.output import print_status
 from ops.processes.startup import STOP_SIGNALS, run_process
@@ -96,7 +97,7 @@ async def serve_console(
     clock, randomness = SystemClock(), SystemRandomness()
     sessions = SessionCookies(key, clock, randomness)
     provider = None if sign_in is None else OidcSignInFlow(sign_in, place, randomness)
-    console = Console(place, sessions, clock, provider)
+    console = Console(place, sessions, clock, provider, StandbyProbe(place, clock))
     port = AdminPortServer(listener, console.create_app(), *certificate)
     await port.start()
     ready()
