@@ -19,11 +19,15 @@ def name_remote(store: StoreProcess, other: StoreProcess, name: str = "other") -
     needed = DOCUMENTATION.read_text().partition("## Permissions of the key")[2].partition("##")[0]
     actions = re.findall(r"`(s3:\w+)`", needed)
     iam.put_user_policy(UserName=user.name, PolicyName="p", PolicyDocument=policy("Allow", actions))
-    access_key, secret_key = user.key, user.secret
+    create_remote(store, name, other.endpoint, (user.key, user.secret))
+
+
+def create_remote(store: StoreProcess, name: str, url: str, credentials: tuple[str, str]) -> None:
+    access_key, secret_key = credentials
     secret = store.directory.parent / "secret"
     secret.write_text(secret_key)
     store.admin(
-        *("remote", "create", name, other.endpoint),
+        *("remote", "create", name, url),
         *("--access-key", access_key, "--secret-key-file", str(secret)),
     )
 

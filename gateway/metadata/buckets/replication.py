@@ -268,11 +268,13 @@ def queue_promoted_version(
         return promoted, ()
     object_key = keys.current_key_of_version(promoted.record_key)
     state = read_replica_state(record, entry.replication)
-    statuses = {
-        each: state.statuses.get(each, "")
-        for each, rule in _rules_for(entry, object_key, record, marker=True).items()
-        if each in state.statuses or (is_replica(record) and _returns_changes(rule))
-    }
+    statuses = {}
+    for each, rule in _rules_for(entry, object_key, record, marker=True).items():
+        if each in state.statuses or (is_replica(record) and _returns_changes(rule)):
+            statuses[each] = state.statuses.get(each, "")
+        elif rule.existing and not is_replica(record):
+            # The scan of existing objects left it out, so it is sent in full like a failed version.
+            statuses[each] = ReplicationStatus.FAILED
     if not statuses:
         return promoted, ()
     above = max(deleted.order, read_replica_state(deleted).promoted_order, state.promoted_order)

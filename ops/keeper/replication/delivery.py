@@ -64,7 +64,8 @@ async def deliver(
     state = read_replica_state(record)
     # A retry stands in for the tasks that were dropped while the version was FAILED.
     if is_current and state.promoted_order and (task.is_promotion or task.is_new or is_retry):
-        await sender.make_current(version, rule, on_upload)
+        is_strict = task.is_promotion and (not is_made or await remote.preserves_version_ids())
+        await sender.make_current(version, rule, on_upload, is_strict=is_strict)
     if is_made:  # A new replica has its attributes, except tags that are too long for a header.
         attributes = frozenset({Attribute.TAGS} if has_long_tags(record) else ())
     elif task.is_new and (await remote.describe()).orders_changes:

@@ -5,7 +5,7 @@ them. The answer is then unknown, which is None.
 """
 
 from http import HTTPStatus
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -26,6 +26,8 @@ from ops.keeper.replication.responses import (
     not_s3_error,
     require_healthy,
 )
+
+_LISTED_VERSIONS_MAX: Final = 200
 
 
 class BucketDescription(NamedTuple):
@@ -129,15 +131,35 @@ class RemoteBucket:
             return NULL_VERSION if requests.is_same_object(record, found.headers) else ""
         return ""
 
+    async def find_by_etag(self, key: str, record: ObjectRecord) -> list[str]:
+        """Return the ids of a key's recent versions that have a version's ETag, newest first."""
+        query = (("versions", ""), ("max-keys", str(_LISTED_VERSIONS_MAX)), ("prefix", key))
+        listed = await self._get(self._name, query, "ListVersionsResult", "{*}Version")
+        return [
+            each["VersionId"]
+            for each in listed or ()
+            if each.get("Key") == key
+            and each.get("VersionId") not in (None, "", NULL_VERSION)
+            and requests.has_etag(record, each.get("ETag", ""))
+        ]
+
     async def has_key(self, key: str) -> bool | None:
         listed = await self._list_key(key)
         return None if listed is None else bool(listed)
 
-    async def shows(self, key: str, record: ObjectRecord) -> bool:
-        """Return whether a GET of the key is known to give the same result as this version."""
+    async def shows(self, key: str, record: ObjectRecord, *, is_strict: bool = False) -> bool:
+        """Return whether a GET of the key is known to give the same result as this version.
+
+        Set `is_strict` if the key may show a later version, which can have the same data.
+        """
         found = await self.head(key)
         if found.status == HTTPStatus.NOT_FOUND:
             return record.delete_marker
+        if found.status < 300 and is_strict:
+            if await self.preserves_version_ids():  # Later changes find their replica by its id.
+                own = format_version_id(requests.replica_version_id(record))
+                return found.headers.get(VERSION_ID) == own
+            return requests.is_interchangeable(record, found.headers)
         if found.status < 300:
             return requests.is_same_object(record, found.headers)
         listed = await self._list_key(key)
@@ -147,7 +169,9 @@ class RemoteBucket:
         ours = record.modified_ms // 1000
         theirs = (parse_iso8601(listed[0].get("LastModified", "")) or 0) // 1000
         return requests.has_etag(record, listed[0].get("ETag", "")) and (
-            theirs == ours if await self.preserves_version_ids() else theirs >= ours
+            theirs == ours
+            if await self.preserves_version_ids()
+            else theirs >= ours and not is_strict
         )
 
     async def _list_key(self, key: str) -> list[dict[str, str]] | None:

@@ -39,6 +39,10 @@ _DEFAULT_ALGORITHM = "CRC64NVME"
 """This checksum is normally not sent: a destination computes it anyway or does not support it."""
 
 _TAGGING_SIZE_MAX = 4096
+_OPTIONAL_ATTRIBUTE_HEADERS = (
+    *("cache-control", "content-disposition", "content-encoding", "content-language", "expires"),
+    *("x-amz-website-redirect-location", "x-amz-tagging-count"),
+)
 ENCRYPTION_HEADER = "x-amz-server-side-encryption"
 
 
@@ -85,6 +89,16 @@ def is_same_object(record: ObjectRecord, remote_headers: Mapping[str, str]) -> b
     names = {*wanted, *(name for name in remote_headers if name.startswith("x-amz-meta-"))}
     return has_etag(record, remote_headers.get("etag", "")) and all(
         remote_headers.get(name) == wanted.get(name) for name in names
+    )
+
+
+def is_interchangeable(record: ObjectRecord, remote_headers: Mapping[str, str]) -> bool:
+    """Return whether a remote object can stand in for a version, even if it is another's replica."""
+    unwanted = set(_OPTIONAL_ATTRIBUTE_HEADERS) - _content_headers(record).keys()
+    return (
+        is_same_object(record, remote_headers)
+        and not (record.tags or is_locked(record))
+        and unwanted.isdisjoint(remote_headers)
     )
 
 

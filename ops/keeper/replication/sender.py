@@ -127,16 +127,21 @@ class ReplicaSender:
         traits.stores_plaintext = requests.ENCRYPTION_HEADER not in done.headers
         return done
 
-    async def is_current_at_remote(self, version: ObjectEntry) -> bool:
+    async def is_current_at_remote(self, version: ObjectEntry, *, is_strict: bool = False) -> bool:
         """Return whether the remote key's current version is known to equal this one."""
         record, _ = await describe_upload(self._context, version.record)
-        return await self.remote.shows(version.key, record)
+        return await self.remote.shows(version.key, record, is_strict=is_strict)
 
     async def make_current(
-        self, version: ObjectEntry, rule: ReplicationRule, on_upload: OnUploadStarted
+        self,
+        version: ObjectEntry,
+        rule: ReplicationRule,
+        on_upload: OnUploadStarted,
+        *,
+        is_strict: bool,
     ) -> None:
         """Send a promoted version as a new one, unless the remote store shows it already."""
-        if await self.is_current_at_remote(version):
+        if await self.is_current_at_remote(version, is_strict=is_strict):
             return
         record = version.record
         copy = msgspec.structs.replace(
@@ -167,7 +172,8 @@ class ReplicaSender:
     ) -> None:
         """Send some attributes of a version that is already replicated.
 
-        In a store that assigns its own ids, only the current version is updated.
+        In a store that assigns its own ids, an older version is found only by its ETag, which may
+        be another version's too. Its locks are therefore only strengthened, and its tags stay.
         `may_end_retention` allows shortening the remote retention, which may have come from here.
         Otherwise it is the remote bucket's own, and stays. `adds_missing` also sends the attributes
         that the remote version may lack. Raises the same errors as `send`.
@@ -178,9 +184,12 @@ class ReplicaSender:
                 found.headers, record.retention, now_ms
             )
             missing = requests.missing_attributes(record, found.headers, now_ms)
+            wanted = attributes | missing if adds_missing else attributes
+            if not is_current and not await self.remote.preserves_version_ids():
+                wanted = (wanted & missing) - {Attribute.TAGS}
             try:
                 # The legal hold sorts first, so that no rejected attribute keeps it back.
-                for each in sorted(attributes | missing if adds_missing else attributes):
+                for each in sorted(wanted):
                     await self._put_attribute(record, version.key, version_id, each, bypass=bypass)
             except ReplicaRejected as rejection:
                 # A HEAD response has no body, so only this error shows that the version was deleted.
@@ -195,7 +204,7 @@ class ReplicaSender:
         own = format_version_id(requests.replica_version_id(record))
         found = await remote.head(key, own)
         if found.status >= 300 and not await remote.preserves_version_ids():
-            return [("", await remote.head(key))] if is_current else []
+            return await self._find_copies_by_etag(version, is_current=is_current)
         if found.status >= 300 and is_replica(record):
             own = await remote.find_version(key, record) or own
             found = await remote.head(key, own)
@@ -204,6 +213,23 @@ class ReplicaSender:
             promoted = format_version_id(requests.promoted_version_id(record, order))
             copies.append((promoted, await remote.head(key, promoted)))
         return copies
+
+    async def _find_copies_by_etag(
+        self, version: ObjectEntry, *, is_current: bool
+    ) -> list[tuple[str, RemoteResponse]]:
+        """Find a version in a store with its own ids, whose current object may be a deleted version."""
+        record, key, remote = version.record, version.key, self.remote
+        if not is_current:
+            ids = await remote.find_by_etag(key, record) if requests.is_locked(record) else []
+            return [(ids[0], await remote.head(key, ids[0]))] if len(ids) == 1 else []
+        current = await remote.head(key)
+        if requests.has_etag(record, current.headers.get("etag", "")):
+            return [("", current)]
+        if ids := await remote.find_by_etag(key, record):
+            return [(ids[0], await remote.head(key, ids[0]))]
+        # Encryption and appends change the ETag, so only another size proves another version.
+        size = current.headers.get("content-length") if current.status < 300 else None
+        return [("", current)] if size in (None, str(record.size_bytes)) else []
 
     async def _put_attribute(
         self, record: ObjectRecord, key: str, version: str, attribute: Attribute, *, bypass: bool

@@ -10,7 +10,7 @@ from botocore.exceptions import ClientError
 
 from tests.support.iam_clients import User, client_of, let_changes_arrive, policy
 from tests.support.minio_process import minio_server, needs_minio
-from tests.support.replicated_buckets import name_remote
+from tests.support.replicated_buckets import create_remote, name_remote
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
@@ -279,3 +279,70 @@ def test_minio_is_refilled_without_duplicates_and_encrypts_if_it_can(
         eventually(lambda: "k" not in contents(far, name), SECONDS)
         s3.delete_object(Bucket=name, Key="k", VersionId=marker)
         eventually(lambda: "k" in contents(far, name), SECONDS)
+
+
+@pytest.fixture(scope="module")
+def far(store: StoreProcess, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+    """A client of a MinIO server, which is the store's remote `minio`."""
+    with minio_server(tmp_path_factory.mktemp("minio")) as minio:
+        create_remote(store, "minio", minio.endpoint, minio.credentials)
+        yield minio.client()
+
+
+@pytest.mark.parametrize("is_versioned", [True, False])
+@pytest.mark.parametrize(("name", "value"), [("Tagging", "a=b"), ("CacheControl", "no-cache")])
+def test_promoted_version_replaces_one_with_the_same_data(
+    store: StoreProcess, s3: Any, name: str, value: str, is_versioned: bool
+) -> None:
+    bucket = f"{name}-{is_versioned}".lower()
+    create_remote(store, bucket, store.endpoint, store.credentials)
+    create(s3, bucket)
+    s3.create_bucket(Bucket=f"{bucket}-copy", ObjectLockEnabledForBucket=is_versioned)
+    replicate(s3, bucket, f"{bucket}-copy", bucket)
+    s3.put_object(Bucket=bucket, Key="k")
+    mistake = s3.put_object(Bucket=bucket, Key="k", **{name: value})["VersionId"]
+    await_completed(s3, bucket)
+    s3.delete_object(Bucket=bucket, Key="k", VersionId=mistake)
+    await_completed(s3, bucket)
+    assert not {"TagCount", name} & s3.get_object(Bucket=f"{bucket}-copy", Key="k").keys()
+
+
+def test_promoted_version_is_sent_if_the_first_copy_left_it_out(s3: Any) -> None:
+    create(s3, "older")
+    s3.create_bucket(Bucket="current-only")
+    s3.put_object(Bucket="older", Key="k", Body=b"good")
+    bad = s3.put_object(Bucket="older", Key="k", Body=b"bad")["VersionId"]
+    replicate(s3, "older", "current-only")
+    await_completed(s3, "older")
+    s3.delete_object(Bucket="older", Key="k", VersionId=bad)
+    await_completed(s3, "older")
+    assert contents(s3, "current-only") == {"k": b"good"}
+
+
+@needs_minio
+def test_legal_hold_reaches_the_same_version_in_minio(s3: Any, far: Any) -> None:
+    names = {"Bucket": "held", "Key": "k"}
+
+    def set_hold(version: str, status: str) -> list[str]:
+        s3.put_object_legal_hold(**names, VersionId=version, LegalHold={"Status": status})
+        eventually(
+            lambda: s3.head_object(**names, VersionId=version)["ReplicationStatus"] == "COMPLETED",
+            SECONDS,
+        )
+        return [
+            far.head_object(**names, VersionId=each["VersionId"]).get("ObjectLockLegalHoldStatus")
+            for each in far.list_object_versions(Bucket="held")["Versions"]
+        ]
+
+    create(s3, "held")
+    create(far, "held")
+    replicate(s3, "held", "held", "minio")
+    rules = s3.get_bucket_replication(Bucket="held")["ReplicationConfiguration"]
+    rules["Rules"][0]["DeleteMarkerReplication"] = {"Status": "Disabled"}
+    s3.put_bucket_replication(Bucket="held", ReplicationConfiguration=rules)
+    old, new = (s3.put_object(**names, Body=body)["VersionId"] for body in (b"old", b"new"))
+    await_completed(s3, "held")
+    far.put_object_legal_hold(**names, LegalHold={"Status": "ON"})
+    assert set_hold(old, "ON") == ["ON", "ON"]
+    s3.delete_object(**names, VersionId=new)
+    assert set_hold(old, "OFF") == ["ON", "OFF"]
