@@ -196,7 +196,10 @@ class Store:
             if not failure.is_denied:  # a key for one bucket cannot list them
                 raise failure
         elif b"ListAllMyBucketsResult" not in response.body:
-            raise ImportFailure(f"{self.endpoint.url} is not the S3 port of a store.")
+            raise ImportFailure(
+                f"{self.endpoint.url} is not the S3 port of a store, or a proxy has rejected the "
+                f"request (status {response.status})."
+            )
         self.kind = await self._detect_kind()
 
     async def _detect_kind(self) -> StoreKind:

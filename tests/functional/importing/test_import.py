@@ -223,6 +223,7 @@ def test_mistakes_are_explained(
 def test_admin_port_as_source_is_explained(run: ImportCommand, store: StoreProcess) -> None:
     done = warm_start.run(["import", store.admin_url, *run.words[2:]], run.environment, 60)
     assert f"{store.admin_url} is not the S3 port" in done.stderr
+    assert "or a proxy has rejected the request (status " in done.stderr
 
 
 @contextlib.contextmanager
