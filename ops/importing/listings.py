@@ -16,6 +16,7 @@ from gateway.domain.imports import (
     VersionOrigin,
     format_import_header,
 )
+from gateway.domain.replication import ReplicationStatus
 from gateway.domain.versions import RANDOM_SIZE_BYTES, version_bytes
 from gateway.http_client.object_writer import ObjectWriter
 from ops.importing.pages import group_by_key, items_of, list_pages, listing_options
@@ -129,5 +130,6 @@ def _parse_stored_version(item: Element, former_ids: frozenset[bytes]) -> Stored
         imported_state=bytes.fromhex(fields.get("imported-state", "")),
         has_new_etag=bool(fields.get("etag")),
         source_id=source_id,
+        is_replicated=fields.get("replication") not in (None, ReplicationStatus.REPLICA),
         data_state=DataState(text) if (text := item.findtext("ImportData")) else None,
     )

@@ -399,7 +399,7 @@ class ObjectSync:
             counts.updated += action is Action.UPDATE
             counts.deleted += action is Action.DELETE or step.is_destructive
             if action in (Action.COPY, Action.RESTORE) and step.source is not None:
-                self._record_copy(step.source)
+                self._record_copy(step.source, is_restore=action is Action.RESTORE)
             self._add_report_entry(step, _OUTCOME_BY_ACTION[action])
         elif report.phase is not Phase.COPY:
             counts.identical += action is Action.KEEP
@@ -407,11 +407,11 @@ class ObjectSync:
             if step.reason or (step.stored is not None and step.stored.has_new_etag):
                 self._add_report_entry(step, Outcome.NOTE, step.reason or _NEW_ETAG_MESSAGE)
 
-    def _record_copy(self, version: SourceVersion) -> None:
+    def _record_copy(self, version: SourceVersion, *, is_restore: bool) -> None:
         self._report.progress.copied += 1
         self._counts.copied += 1
         self._counts.copied_bytes += version.size_bytes
-        if not version.is_id_preserved:
+        if not (is_restore or version.is_id_preserved):
             self._report.add(
                 Entry("bucket", self._bucket.name, Outcome.NOTE, _NEW_VERSION_IDS_MESSAGE)
             )

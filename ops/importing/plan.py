@@ -1,5 +1,6 @@
 """Decides how an import copies, updates or deletes the versions of one key. No I/O."""
 
+from collections import defaultdict
 from collections.abc import Sequence
 from enum import Enum, auto
 from itertools import accumulate
@@ -87,6 +88,59 @@ def plan_key(source: Sequence[SourceVersion], stored: Sequence[StoredVersion]) -
             each if each.token in by_token else _match_null_version(each, by_token[b""])
             for each in source
         ]
+    if not any(each.is_replicated and each.origin is VersionOrigin.CLIENT for each in stored):
+        return _plan_by_id(source, stored)
+    replicas = _find_replicas(source, stored)
+    tokens, by_content = {each.token for each in replicas}, defaultdict(list)
+    for each in replicas:
+        by_content[_content_of(each)].append(each)
+    steps = _plan_by_id([each for each in source if each.token not in tokens], stored)
+    for index, step in reversed(list(enumerate(steps))):  # newest first, like the replicas
+        if (
+            step.action is Action.IGNORE
+            and step.stored
+            and (equal := by_content[_content_of(step.stored)])
+        ):
+            replica = equal.pop(0) if len(equal) > 1 else equal[0]
+            steps[index] = _plan_copied_version(replica, step.stored)
+    return steps
+
+
+def _content_of(version: SourceVersion | StoredVersion) -> tuple[str, int] | None:
+    return None if version.is_marker else (version.etag, version.size_bytes)
+
+
+def _find_replicas(
+    source: Sequence[SourceVersion], stored: Sequence[StoredVersion]
+) -> list[SourceVersion]:
+    """Return the source's versions that replication from Ostraka has stored under other ids.
+
+    Another vendor's store assigns all ids. Ostraka has a new one only for a version that became
+    current again, and keeps the delete marker that had hidden it.
+    """
+    if not source:
+        return []
+    by_token, current = {each.token: each for each in stored}, stored[0]
+    sent = {
+        _content_of(each)
+        for each in stored
+        if each.is_replicated and each.origin is VersionOrigin.CLIENT
+    }
+    if _content_of(source[0]) == _content_of(current) and current.origin is VersionOrigin.CLIENT:
+        sent.add(None)  # The source's other delete markers hide nothing.
+    elif source[0].modified_ms > current.modified_ms:
+        source = source[1:]  # A client may have written it there, which must be reported.
+    return [
+        each
+        for each in source
+        if _content_of(each) in sent
+        and (each.order is None or each.order > current.order)
+        and not (each.token in by_token and is_same_version(each, by_token[each.token]))
+    ]
+
+
+def _plan_by_id(source: Sequence[SourceVersion], stored: Sequence[StoredVersion]) -> list[Step]:
+    by_token = {each.token: each for each in stored}
     versions = list({each.token: each for each in reversed(source)}.values())
     matches = {
         each.token: by_token[each.token]

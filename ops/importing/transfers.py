@@ -334,11 +334,12 @@ class Transfers:
     def _version_id_headers(self, version: SourceVersion, step: Step) -> dict[str, str]:
         order, source_id = step.order, step.source_id or self._bucket.source_id
         is_restore = step.action is Action.RESTORE
+        token = version.token
         if is_restore and step.stored is not None:
-            order = step.stored.order
-        version_id = make_version_id(order, version.token) if version.token else b""
+            order, token = step.stored.order, step.stored.token
+        version_id = make_version_id(order, token) if token else b""
         stamp = ReplicaVersionStamp(version_id, version.modified_ms)
-        has_uuid = is_minio_version_id(version.version_id)
+        has_uuid = token == version.token and is_minio_version_id(version.version_id)
         imported = ImportedVersion(*stamp, order, has_uuid, version.etag)
         return {
             REPLICA_HEADER: format_replica_header(stamp),

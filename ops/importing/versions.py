@@ -83,7 +83,8 @@ class StoredVersion(NamedTuple):
     `version_id` is the id that clients see, and `full_id` the one that locates the record. `etag`
     is the ETag that the version had in its source, which `has_new_etag` says it could not keep.
     `state` is the digest of its tags and lock, and `imported_state` the one that an import gave it.
-    `data_state` is None if the listing did not check the data.
+    `data_state` is None if the listing did not check the data. `is_replicated` is whether a
+    replication rule has queued the version for any destination.
     """
 
     key: str
@@ -101,6 +102,7 @@ class StoredVersion(NamedTuple):
     has_new_etag: bool = False
     source_id: bytes = b""
     data_state: DataState | None = None
+    is_replicated: bool = False
 
     @property
     def is_unchanged_import(self) -> bool:

@@ -226,6 +226,8 @@ def _render_import_element(record: ListedVersion, source: bytes) -> str:
         f'id="{format_version_id(record.version_id)}" order="{record.order}" origin="{origin}" '
         f'modified="{record.modified_ms}" state="{state.hex()}"'
     )
+    if record.replication and (status := decode(record.replication)):
+        attributes += f' replication="{status}"'
     if mark is not None:
         attributes += f' imported-state="{mark.state.hex()}" etag="{escape(mark.source_etag)}"'
         attributes += f' source="{mark.source.hex()}"'

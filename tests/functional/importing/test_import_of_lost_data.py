@@ -4,6 +4,8 @@ import os
 import shutil
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,6 +15,8 @@ from gateway.domain.replication import ReplicaVersionStamp, format_replica_heade
 from gateway.domain.versions import order_from_version_id, version_bytes
 from tests.functional.conftest import error_of
 from tests.functional.importing.import_command import ImportCommand, changes, reasons
+from tests.support.minio_process import minio_server, needs_minio
+from tests.support.replicated_buckets import create_remote
 from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually
 
@@ -183,3 +187,42 @@ def test_restore_accepts_only_the_same_bytes_for_a_lost_version(store):
     assert error_of(restorer.put_object, Bucket="locked", Key="other", Body=BODY) == REJECTED
     restorer.put_object(**named, Body=BODY, Metadata={"new": "value"}, Tagging="a=b")
     assert read_versions(s3, "locked") == before
+
+
+def check_restore_from_replica(store: StoreProcess, replica: Any, directory: Path) -> None:
+    s3, enabled = store.client(), {"Status": "Enabled"}
+    replica.client().create_bucket(Bucket="docs", ObjectLockEnabledForBucket=True)
+    s3.create_bucket(Bucket="docs")
+    s3.put_object(Bucket="docs", Key="null", Body=BODY)
+    s3.put_bucket_versioning(Bucket="docs", VersioningConfiguration=enabled)
+    s3.put_object_lock_configuration(
+        Bucket="docs", ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"}
+    )
+    create_remote(store, "far", replica.endpoint, replica.credentials)
+    rule = {"Prefix": "", **enabled, "Destination": {"Bucket": "arn:aws:s3:::far/docs"}}
+    s3.put_bucket_replication(
+        Bucket="docs", ReplicationConfiguration={"Role": "a", "Rules": [rule]}
+    )
+    store.admin("replication", "resync", "docs")
+    eventually(lambda: "COMPLETED" in str(read_versions(s3, "docs")), 30)
+    for key in ("twice", "twice", "undeleted"):
+        s3.put_object(Bucket="docs", Key=key, Body=os.urandom(40_000), Tagging="a=b", **LOCK)
+    marker = s3.delete_object(Bucket="docs", Key="undeleted")["VersionId"]
+    list_replicas = partial(replica.client().list_object_versions, Bucket="docs")
+    eventually(lambda: "DeleteMarkers" in list_replicas(), 30)
+    s3.delete_object(Bucket="docs", Key="undeleted", VersionId=marker)
+    eventually(lambda: "PENDING" not in str(read_versions(s3, "docs")), 30)
+    before = read_versions(s3, "docs")
+    lose_three_drives(store)
+    ImportCommand(replica, store, directory)("--no-delete")
+    assert read_versions(s3, "docs") == before
+
+
+def test_replica_of_an_undeleted_object_is_no_conflict(store, backup, tmp_path):
+    check_restore_from_replica(store, backup, tmp_path)
+
+
+@needs_minio
+def test_replica_with_its_own_version_ids_restores_data(store, tmp_path):
+    with minio_server(tmp_path / "minio") as minio:
+        check_restore_from_replica(store, minio, tmp_path)

@@ -198,3 +198,24 @@ def test_time_remaining_follows_the_rate_so_far() -> None:
     assert progress.seconds_remaining(60) is None
     progress.total, progress.total_bytes = 40, 4 << 30
     assert progress.seconds_remaining(60) == 180
+
+
+@pytest.mark.parametrize(
+    ("etags", "is_replicated", "expected"),
+    [
+        ("ba", True, [Action.KEEP, Action.KEEP]),
+        ("b", True, [Action.IGNORE, Action.KEEP]),
+        ("aba", True, [Action.REJECT, Action.KEEP, Action.KEEP]),
+        ("bca", True, [Action.REJECT, Action.KEEP, Action.KEEP]),
+        ("b", False, [Action.REJECT, Action.IGNORE, Action.IGNORE]),
+    ],
+)
+def test_replicas_with_other_ids_hide_no_write_in_the_source(etags, is_replicated, expected):
+    ours = [
+        stored(source(n, n), origin=VersionOrigin.CLIENT)._replace(
+            etag=etag, is_replicated=is_replicated
+        )
+        for n, etag in ((2, "b"), (1, "a"))
+    ]
+    theirs = [source(9 - n, 9 - n)._replace(etag=etag) for n, etag in enumerate(etags)]
+    assert actions(plan_key(theirs, ours)) == expected
