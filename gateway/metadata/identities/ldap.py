@@ -3,6 +3,8 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import Final, NamedTuple
 
+import msgspec
+
 from gateway.domain.identity import iam
 from gateway.domain.identity.managed_policies import managed_policy
 from gateway.domain.ldap.accounts import USER_ID_PREFIX, DirectoryUser
@@ -159,18 +161,23 @@ class LdapRecords:
             (found,) = await self._metastore.get_many([key])
             current = None if found is None else decode(LdapUserRecord, found.value)
             record = _user_record(user, max(ends_ms, current.sessions_end_ms if current else 0))
-            if record == current or await self._commit(
-                Txn((key_unchanged_since_read_condition(key, found),), (Put(key, encode(record)),))
-            ):
+            if current is not None and record == msgspec.structs.replace(current, checked_ms=0):
+                return
+            unchanged = key_unchanged_since_read_condition(key, found)
+            if await self._commit(Txn((unchanged,), (self._user_write(key, record),))):
                 return
 
     async def update_user(self, stored: StoredLdapUser, user: DirectoryUser) -> bool:
         """Store the result of a recheck. Return False if the record has changed since its read."""
         key = keys.ldap_user(user.user_id)
-        write = Put(key, encode(_user_record(user, stored.record.sessions_end_ms)))
+        write = self._user_write(key, _user_record(user, stored.record.sessions_end_ms))
         return await self._commit(
             Txn((key_unchanged_condition(key, stored.mod_revision),), (write,))
         )
+
+    def _user_write(self, key: bytes, record: LdapUserRecord) -> Put:
+        now_ms = self._identities.credentials.now_ms()
+        return Put(key, encode(msgspec.structs.replace(record, checked_ms=now_ms)))
 
     async def list_key_owners(self) -> set[str]:
         """Return the IDs of the directory users who have access keys."""

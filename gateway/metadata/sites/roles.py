@@ -99,7 +99,12 @@ class SiteRoles:
             ),
         )
         demoted = site.with_state(role=SiteRole.STANDBY, generation=peer.generation, takeover=None)
-        await self.save(site, demoted, progress_write(progress))
+        try:
+            await self.save(site, demoted, progress_write(progress))
+        except SiteError:  # The keeper and a gateway may learn of the promotion at once.
+            if (now := await self.read()) is None or now.state != demoted.state:
+                raise
+            return True
         log.warning("the other site was promoted; this site is now its standby and refuses writes")
         return True
 

@@ -17,6 +17,8 @@ from ops.admin.sites.pairing import refusal, require_site
 from ops.keeper.replication.takeover import queue_unreplicated_versions
 from ops.store.clients import Clients
 
+RECONNECT_SECONDS = 25.0
+"""How long the primary may still report a failure of a link that works again."""
 _POLL_SECONDS: Final = 0.1
 
 log = logging.getLogger("ostraka.site")
@@ -82,7 +84,7 @@ async def _take_last_changes(
         message = "This site has not caught up with the primary. See `ostraka admin site status`."
         raise refusal(message, "site_behind")
     try:
-        await client.call(GetProgress(), StandbyProgress)
+        await _require_reverse_link(clients, client)
     except SiteError as error:
         message = f"The primary cannot hand over: {error}. If it is lost, add --force."
         raise refusal(message, "site_unreachable") from error
@@ -103,6 +105,18 @@ async def _take_last_changes(
     except SiteError:
         outcome = "The primary may refuse writes for now; see `ostraka admin site status` there."
     raise refusal(f"The switch has failed: {reason}. {outcome}", "site_switch_failed")
+
+
+async def _require_reverse_link(clients: Clients, client: SiteClient) -> None:
+    """Refuse a switch after which the old primary could not follow. Raises SiteError too."""
+    deadline = clients.clock.monotonic() + RECONNECT_SECONDS
+    while error := (await client.call(GetProgress(), StandbyProgress)).peer_error:
+        if clients.clock.monotonic() >= deadline:
+            message = (
+                f"The primary cannot reach this site, so it could not become its standby: {error}."
+            )
+            raise refusal(message, "site_unreachable")
+        await clients.clock.sleep(_POLL_SECONDS)
 
 
 async def _greet_peer(clients: Clients) -> SiteState | None:

@@ -11,7 +11,7 @@ from gateway.kms.ring import STORE_MASTER_KEY_ID, KeyRing
 from gateway.metadata import keys
 from gateway.metadata.errors import MetadataError, SiteError
 from gateway.metadata.identities.admin_grants import read_admin_grants
-from gateway.metadata.identities.ldap_records import LdapSettingsRecord
+from gateway.metadata.identities.ldap_records import LdapSettingsRecord, LdapUserRecord
 from gateway.metadata.records import Record, RecordError, decode
 from gateway.metadata.sites.followed import FAMILIES, WRITTEN_AT_BOTH_SITES, family_of
 from gateway.metadata.sites.portable import decode_portable, without_secret
@@ -82,6 +82,9 @@ class SettingsCopier:
             return False
         if wanted is None:
             return not key.startswith(WRITTEN_AT_BOTH_SITES)
+        if own is not None and key.startswith(keys.LDAP_USERS):  # both sites ask the directory
+            ours, theirs = (decode(LdapUserRecord, each.value) for each in (own, wanted))
+            return not ours.supersedes(theirs)
         if key == keys.LDAP_SETTINGS and decode(LdapSettingsRecord, wanted.value).is_enabled:
             # Whoever chooses the directory could sign in as this site's administrators.
             grants = (await read_admin_grants(self._site.metastore)).grants

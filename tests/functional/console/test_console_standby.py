@@ -9,7 +9,7 @@ from tests.support.site_pair import QUICK_SITES, linked, site_store
 from tests.support.store_process import served
 from tests.support.waiting import eventually
 
-NOTICE = "This site is a standby"
+NOTICE = "This site accepts no changes, because it is a standby"
 
 
 def test_every_page_has_the_notice_until_the_site_is_promoted(tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 """Planned and forced promotions, and the return of the old primary."""
 
 import itertools
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -15,6 +16,8 @@ from gateway.metadata import keys
 from tests.functional.bucket_history.generator.stores import read_records
 from tests.support.admin_callers import create_user_key, send_as
 from tests.support.iam_clients import User, client_of, policy
+from tests.support.ldap_server import ldap_server, needs_slapd
+from tests.support.ldap_store import create_key, set_arguments
 from tests.support.site_pair import (
     SitePair,
     linked,
@@ -237,3 +240,49 @@ def test_a_deleted_account_is_gone_until_its_bucket_is_undeleted(tmp_path: Path)
         standby.admin("policy", "attach", "AmazonS3ReadOnlyAccess", "--user", "reader", *owner)
         reader = standby.client(*create_user_key(standby, "reader", *owner))
         assert reader.get_object(Bucket="data", Key="k")["Body"].read() == b"precious"
+
+
+def test_a_switch_needs_the_link_in_both_directions(tmp_path: Path) -> None:
+    with two_sites(tmp_path, {"ops.admin.sites.promotion.RECONNECT_SECONDS": 1.0}) as sites:
+        sites.to_second.is_cut = True
+        sites.connect()
+        sites.catch_up()
+        sites.await_status(sites.first, lambda site: site["peer_error"])
+        assert "cannot reach this site" in sites.second.refused("site", "promote")
+        sites.first.client().create_bucket(Bucket="still-writable")
+
+
+def test_a_primary_whose_clock_is_ahead_gets_no_future_time_reported(tmp_path: Path) -> None:
+    program = tmp_path / "ahead"
+    program.write_text(
+        f"#!{sys.executable}\nimport time\nreal = time.time_ns\n"
+        "time.time_ns = lambda: real() + 600 * 10**9\nfrom ops.cli.main import main\nmain()\n"
+    )
+    program.chmod(0o755)
+    primary = StoreProcess(tmp_path / "first", ("--workers", "1"), program=program)
+    try:
+        with (
+            site_store(tmp_path / "second", 1) as standby,
+            linked(primary.start(), standby) as sites,
+        ):
+            sites.connect()
+            assert sites.catch_up()["complete_ms"] <= time.time() * 1000
+    finally:
+        primary.kill()
+
+
+@needs_slapd
+def test_the_primary_does_not_undo_a_later_recheck_of_an_ldap_user(tmp_path: Path) -> None:
+    with two_sites(tmp_path) as sites, ldap_server(tmp_path / "ldap") as directory:
+        dn = directory.add_user("ann")
+        sites.first.admin(*set_arguments(directory.settings, directory.certificate))
+        sites.first.admin("ldap", "attach", "AdministratorAccess", "--user", dn)
+        s3 = sites.second.client(*create_key(sites.first, "ann"))
+        sites.connect()
+        sites.catch_up()
+        assert "Buckets" in outcome(s3.list_buckets)
+        directory.manage("delete", dn)
+        sites.second.admin("ldap", "sync", "--force")
+        sites.second.admin("site", "compare")
+        sites.catch_up()
+        assert "Buckets" not in outcome(s3.list_buckets)
