@@ -13,6 +13,8 @@ class DistantLink:
     def __init__(self, target_url: str, round_trip_seconds: float = 0.0) -> None:
         self._target, self._delay = urlsplit(target_url), round_trip_seconds / 2
         self.is_cut = False
+        self.times_out_once = b""
+        """The next request that starts with these bytes gets a 504, and is not forwarded."""
         self.forwarded_bytes = 0
         self.recorded: bytearray | None = None
         self._loop = asyncio.new_event_loop()
@@ -44,15 +46,28 @@ class DistantLink:
     async def _relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(writer):
             back, onward = await asyncio.open_connection(self._target.hostname, self._target.port)
-            await asyncio.gather(self._copy(reader, onward), self._copy(back, writer))
+            await asyncio.gather(
+                self._copy(reader, onward, writer), self._copy(back, writer, onward)
+            )
 
-    async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _copy(
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        sender: asyncio.StreamWriter,
+    ) -> None:
         def deliver(chunk: bytes) -> None:
             if not writer.is_closing():
                 writer.write(chunk)
 
         with contextlib.suppress(OSError), contextlib.closing(writer):
             while (chunk := await reader.read(1 << 20)) and not self.is_cut:
+                if self.times_out_once and chunk.startswith(self.times_out_once):
+                    self.times_out_once = b""
+                    sender.write(
+                        b"HTTP/1.1 504 Timeout\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+                    )
+                    break
                 self.forwarded_bytes += len(chunk)
                 if self.recorded is not None:
                     self.recorded += chunk

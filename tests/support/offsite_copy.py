@@ -18,6 +18,7 @@ QUICK_OFFSITE = {
     "ops.keeper.offsite.mirror.IDLE_PUBLISH_SECONDS": 0.5,
     "ops.keeper.offsite.provider.NAMES_PER_PAGE": 11,
     "ops.keeper.offsite.provider.RETRY_SECONDS": 0.02,
+    "ops.keeper.offsite.provider.SETTLE_SECONDS": 1.0,
     "ops.keeper.offsite.restore.RECORDS_PER_STEP": 15,
     "ops.keeper.offsite.restore.RETRY_SECONDS": 0.2,
 }

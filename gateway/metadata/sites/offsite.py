@@ -72,7 +72,7 @@ class OffsiteProgress(Record, frozen=True, kw_only=True):
     """The last record that a restore has finished, or None before it has loaded the settings."""
     records_with_data: int = 0
     unrecorded: int = 0
-    """The number of the bucket's objects for which a restore has found no record."""
+    """A lower bound on the objects from before the copy's time whose records a restore has not found."""
 
 
 class OffsiteEntry(NamedTuple):

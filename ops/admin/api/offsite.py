@@ -6,7 +6,7 @@ from gateway.metadata.settings.remotes import REGION_DEFAULT
 from ops.admin.api.routing import Backend, signed_router
 from ops.admin.api.sites import SiteComparisonRequest
 from ops.admin.sites import offsite, settings_restore
-from ops.admin.sites.offsite import KEEP_DAYS_DEFAULT, KEEP_DAYS_MAX, StartedCopy
+from ops.admin.sites.offsite import KEEP_DAYS_MAX, StartedCopy, StoppedCopy
 from ops.admin.sites.settings_restore import RestoredSettings
 from ops.keeper.job_status import OffsiteStatus
 from ops.keeper.offsite.jobs import describe_offsite
@@ -27,7 +27,7 @@ class _ProviderRequest(BaseModel, extra="forbid"):
 class OffsiteCopyRequest(_ProviderRequest):
     """`address` is the provider's URL, followed by the name of the bucket."""
 
-    keep_days: int = Field(default=KEEP_DAYS_DEFAULT, ge=1, le=KEEP_DAYS_MAX)
+    keep_days: int | None = Field(default=None, ge=1, le=KEEP_DAYS_MAX)
     replace: bool = False
 
 
@@ -55,17 +55,17 @@ async def start_offsite(backend: Backend, new: OffsiteCopyRequest) -> StartedCop
     """Keep a copy of the whole store in a bucket at an S3 provider."""
     return await offsite.start_copy(
         backend.clients,
-        backend.settings.region,
+        backend.settings,
         new.to_access(),
         new.keep_days,
         replaces=new.replace,
     )
 
 
-@router.delete("/offsite", status_code=204)
-async def stop_offsite(backend: Backend) -> None:
+@router.delete("/offsite")
+async def stop_offsite(backend: Backend) -> StoppedCopy:
     """Stop the offsite copy, or abandon its restore."""
-    await offsite.stop(backend.clients)
+    return await offsite.stop(backend.clients)
 
 
 @router.post("/offsite/comparison")

@@ -24,10 +24,10 @@ from gateway.metadata.sites.offsite import (
     read_offsite,
 )
 from gateway.metadata.sites.records import ComparisonRequest
-from gateway.metadata.sites.saved_settings import ROOT_ACCOUNT
+from gateway.metadata.sites.saved_settings import ROOT_ACCOUNT, SettingsLoader
 from gateway.s3.headers import parse_http_date
-from ops.admin.errors import invalid_input
-from ops.admin.sites.offsite_bucket import add_expiry_rule, create_if_missing, enable_versioning
+from ops.admin.errors import AdminError, invalid_input
+from ops.admin.sites.offsite_bucket import create_if_missing, enable_versioning, set_expiry
 from ops.admin.sites.pairing import refusal, require_finished_upgrade
 from ops.admin.sites.settings_restore import require_new_store
 from ops.config.process_settings import ProcessSettings
@@ -46,7 +46,6 @@ from placement.metastore.interface import (
     key_unchanged_condition,
 )
 
-KEEP_DAYS_DEFAULT: Final = 30
 KEEP_DAYS_MAX: Final = 36_500
 _ADDRESS_PATTERN: Final = re.compile(r"(\w+://[^/]+)/([A-Za-z0-9][\w.-]{1,254})/?", re.ASCII)
 _TIMEOUT_SECONDS: Final = 60
@@ -57,6 +56,11 @@ class StartedCopy(msgspec.Struct, frozen=True):
 
     address: str
     expiry: str
+
+
+class StoppedCopy(msgspec.Struct, frozen=True):
+    address: str
+    warning: str = ""
 
 
 class ProviderAccess(NamedTuple):
@@ -101,7 +105,12 @@ async def _connect(clients: Clients, record: OffsiteRecord) -> AsyncIterator[Pro
 
 
 async def start_copy(
-    clients: Clients, region: str, access: ProviderAccess, keep_days: int, *, replaces: bool
+    clients: Clients,
+    settings: ProcessSettings,
+    access: ProviderAccess,
+    keep_days: int | None,
+    *,
+    replaces: bool,
 ) -> StartedCopy:
     """Start the copy, or change its address or credentials."""
     await require_finished_upgrade(clients)
@@ -110,7 +119,7 @@ async def start_copy(
     old = await read_offsite(clients.metastore)
     cluster_id = (await read_journal(clients.metastore)).cluster_id
     known = old.record.open_secrets(clients.metadata.credentials).copy_keys if old else ()
-    record = access.to_record(clients, OffsiteMode.COPYING, region, known)
+    record = access.to_record(clients, OffsiteMode.COPYING, settings.region, known)
     record = replace(record, cluster_id=cluster_id)
     running = old if old and old.record.mode is OffsiteMode.COPYING else None
     if running and running.record.address != record.address and not replaces:
@@ -118,6 +127,7 @@ async def start_copy(
         raise refusal(message, "offsite_exists")
     async with _connect(clients, record) as provider:
         state = await _inspect_bucket(clients, provider, record, replaces=replaces)
+        note = await set_expiry(provider, keep_days)
         await enable_versioning(provider)
         if running and not replaces and state and state.cluster_id == cluster_id:
             progress = replace(running.progress, error="")
@@ -125,14 +135,14 @@ async def start_copy(
             # The next name sorts before whatever an earlier writer still publishes.
             state = CopyState(
                 cluster_id=cluster_id,
-                region=region,
+                region=settings.region,
+                encrypts_at_rest=settings.encryption.at_rest,
                 sequence=(state.sequence if state else 0) + 2 * STATES_PER_NAME,
                 copy_keys=state.copy_keys if state else (),
                 settings=state.settings if state else (),
             )
             await provider.write_record(state_name(state.sequence), state)
             progress = OffsiteProgress()
-        note = await add_expiry_rule(provider, keep_days)
     record = replace(record, secret=access.seal(clients, state.copy_keys))
     journal = await read_journal(clients.metastore)
     writes = () if journal.stored else new_journal_writes(journal, clients.randomness.token(8))
@@ -151,7 +161,9 @@ async def _inspect_bucket(
             "this store has the same access key; use another store, and a key of its own"
         )
     await create_if_missing(provider, record.region)
-    foreign = SiteError("it holds the copy of another store; restore that, or use an empty bucket")
+    foreign = SiteError(
+        "it holds the copy of another store, or its state was overwritten; use an empty bucket"
+    )
     try:
         state = await read_state(provider)
     except CopyDamaged:
@@ -192,25 +204,43 @@ async def start_restore(
         at_ms, progress = old.record.at_ms, replace(old.progress, error="")
         if old.record.mode is OffsiteMode.RESTORE_FAILED:
             progress = OffsiteProgress(restored_name="")
+    elif old and old.record.mode is OffsiteMode.RESTORED:
+        message = (
+            "This store's restore has finished. `ostraka admin offsite status` shows its result."
+        )
+        raise refusal(message, "offsite_restored")
     else:
         await require_new_store(clients)
     async with _connect(clients, record) as provider:
         now_ms = await _read_provider_time(clients, provider)
-        at_ms = now_ms if at_ms is None else min(at_ms, now_ms)
-        state = await read_state_at(provider, at_ms)
-        if state is None or not state.settings:
-            raise SiteError(
-                "it has no copy from that time; check the address, or choose a time with --at"
-            )
-        if state.region != settings.region and not settings.any_region:
-            raise SiteError(
-                f"its clients sign for another region; start this store with --region {state.region}"
-            )
+        if (at_ms := now_ms if at_ms is None else at_ms) > now_ms:
+            raise SiteError("the time of --at is in the provider's future")
+        state = await _find_restorable_state(provider, settings, at_ms)
     record = replace(record, secret=access.seal(clients, (*copy_keys, *state.copy_keys)))
     async with _connect(clients, record) as provider:
         await read_settings(provider, state.settings)
     writes = offsite_writes(replace(record, at_ms=at_ms), progress)
     await _commit(clients, old, writes, key_absent_condition(keys.SITE))
+
+
+async def _find_restorable_state(
+    provider: Provider, settings: ProcessSettings, at_ms: int
+) -> CopyState:
+    try:
+        state = await read_state_at(provider, at_ms)
+    except CopyDamaged as error:
+        raise SiteError(f"{error}; give the newest key, or an earlier time with --at") from error
+    if state is None or not state.settings:
+        raise SiteError(
+            "it has no copy from that time; check the address, or choose a time with --at"
+        )
+    if state.region != settings.region and not settings.any_region:
+        raise SiteError(
+            f"its clients sign for another region; start this store with --region {state.region}"
+        )
+    if state.encrypts_at_rest and not settings.encryption.at_rest:
+        raise SiteError("its store encrypted all objects; start this one with --encrypt-at-rest")
+    return state
 
 
 async def _read_provider_time(clients: Clients, provider: Provider) -> int:
@@ -231,13 +261,33 @@ async def request_comparison(clients: Clients, *, reads_all_data: bool) -> None:
     await _commit(clients, entry, (Put(keys.OFFSITE_COMPARISON_REQUEST, encode(request)),))
 
 
-async def stop(clients: Clients) -> None:
+async def stop(clients: Clients) -> StoppedCopy:
     """Forget the copy or the restore. The bucket stays as it is."""
     if (entry := await read_offsite(clients.metastore)) is None:
         raise refusal("This store has no offsite copy.", "offsite_absent")
     own = [keys.OFFSITE, keys.OFFSITE_PROGRESS, keys.OFFSITE_COMPARISON_REQUEST, keys.STANDBY_TERM]
     own += [keys.READ_ONLY_SITE] * entry.record.mode.is_read_only
     await _commit(clients, entry, (*map(DeleteRange, own), release_journal_txn(keys.SITE)))
+    try:
+        if entry.record.mode is OffsiteMode.RESTORING:
+            await _start_histories(clients, entry.record)
+    except AdminError as error:
+        return StoppedCopy(
+            entry.record.address, f"History may be off in the restored buckets. {error}"
+        )
+    return StoppedCopy(entry.record.address)
+
+
+async def _start_histories(clients: Clients, record: OffsiteRecord) -> None:
+    async def commit(txn: Txn) -> None:
+        await _commit(clients, None, txn.success, *txn.compares)
+
+    async with _connect(clients, record) as provider:
+        if (state := await read_state_at(provider, record.at_ms)) is None:
+            raise SiteError("it no longer has the copy")
+        saved = await read_settings(provider, state.settings)
+        loader = SettingsLoader(clients.metastore, clients.metadata.credentials, commit, saved)
+        await loader.start_histories(clients.clock.now_ns() // 1000)
 
 
 async def _commit(

@@ -10,7 +10,7 @@ import typer
 
 from gateway.metadata.settings.remotes import REGION_DEFAULT
 from gateway.metadata.sites.offsite import OffsiteMode
-from ops.admin.sites.offsite import KEEP_DAYS_DEFAULT, KEEP_DAYS_MAX, StartedCopy
+from ops.admin.sites.offsite import KEEP_DAYS_MAX, StartedCopy, StoppedCopy
 from ops.cli.admin.bucket_history.prompts import confirm_data_loss
 from ops.cli.admin.options import AdminOptions, command
 from ops.cli.admin.output import print_fields, print_json, print_outcome
@@ -65,13 +65,13 @@ def start(
     secret_key_file: _SecretKeyFile,
     region: _Region = REGION_DEFAULT,
     keep_days: Annotated[
-        int,
+        int | None,
         typer.Option(
             min=1,
             max=KEEP_DAYS_MAX,
-            help="Days to keep replaced and deleted data, unless the bucket has lifecycle rules.",
+            help="Days to keep replaced and deleted data. Default: 30 in a new bucket.",
         ),
-    ] = KEEP_DAYS_DEFAULT,
+    ] = None,
     replace: Annotated[
         bool,
         typer.Option("--replace", help="Change to another bucket, or take over a restored copy."),
@@ -108,9 +108,18 @@ def _status_fields(found: OffsiteStatus) -> Iterator[tuple[str, str]]:
         yield "last comparison", f"{utc_text(last.ended_ms or 0)}: {_comparison_text(last)}"
     if found.comparison:
         yield "comparing", f"{found.comparison.records:,} versions"
+    if found.unrecorded:
+        yield Severity.WARNING, _unrecorded_text(found)
     for problem in offsite_problems(found):
         if problem.severity is not Severity.INFO:
             yield problem.severity, problem_message(problem)
+
+
+def _unrecorded_text(found: OffsiteStatus) -> str:
+    return (
+        f"At least {found.unrecorded:,} objects in the bucket have no record, and were not restored."
+        " A crash can leave a few. If somebody has deleted records, restore an earlier time with --at."
+    )
 
 
 def _comparison_text(found: SiteComparison) -> str:
@@ -179,7 +188,7 @@ def restore(
     if found.mode not in (OffsiteMode.RESTORED, OffsiteMode.RESTORE_FAILED):
         raise OperationFailed("the restore was stopped")
     print_outcome(found, " ".join(_restore_report(found)), as_json=options.as_json)
-    if found.failed or not found.complete_ms:
+    if found.failed or found.unrecorded or not found.complete_ms:
         raise typer.Exit(1)
 
 
@@ -187,14 +196,14 @@ def _restore_report(found: OffsiteStatus) -> Iterator[str]:
     yield f"Restored the users, the settings and {found.copied:,} versions."
     if found.complete_ms:
         yield f"The copy was last reported complete up to {utc_text(found.complete_ms)}."
-        yield "Later changes may be missing, including deletions and revoked access."
+        yield (
+            "Later changes may be missing, including deletions and revoked access. If an object was"
+            " being moved, a restore with an earlier --at has it under its old name."
+        )
     else:
         yield "Any object may be missing: at that time the copy was unfinished, or it has expired since."
     if found.unrecorded:
-        yield (
-            f"{found.unrecorded:,} objects in the bucket have no record, and were not restored. They"
-            " were still being copied, or somebody has deleted their records."
-        )
+        yield _unrecorded_text(found)
     yield from map(problem_message, offsite_problems(found))
 
 
@@ -211,7 +220,6 @@ def stop(
         confirm_data_loss(
             f"This store will restore nothing more from {found.address}, and cannot take that copy over."
         )
-    options.send("DELETE", _PATH)
-    print_outcome(
-        {"stopped": found.address}, "This store now has no offsite copy.", as_json=options.as_json
-    )
+    done = options.request(StoppedCopy, "DELETE", _PATH, None, _TIMEOUT_SECONDS)
+    message = f"This store now has no offsite copy. {done.warning}"
+    print_outcome(done, message.strip(), as_json=options.as_json)

@@ -67,6 +67,10 @@ class SavedVersion(Record, frozen=True, kw_only=True):
     data_key: bytes = b""
 
     @property
+    def data_name(self) -> str:
+        return self.data.name if self.data else ""
+
+    @property
     def record(self) -> ObjectRecord:
         return decode(ObjectRecord, self.encoded)
 
@@ -84,6 +88,7 @@ class CopyState(Record, frozen=True, kw_only=True):
     copy_keys: tuple[bytes, ...]
     complete_ms: int = 0
     settings: tuple[StoredData, ...] = ()
+    encrypts_at_rest: bool = False
 
 
 def slot_of(key: bytes) -> str:
@@ -93,6 +98,10 @@ def slot_of(key: bytes) -> str:
 
 def state_name(sequence: int) -> str:
     return f"{STATES}{10**12 - 1 - sequence // STATES_PER_NAME}"
+
+
+def is_data_name(name: str) -> bool:
+    return name.startswith(DATA) or not name.startswith(OWN_FOLDER)
 
 
 def data_names(key: bytes, bucket: str) -> tuple[str, ...]:

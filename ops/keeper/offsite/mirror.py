@@ -1,5 +1,6 @@
 """Keeps the copy in rounds: lists what may differ, copies it, and publishes how far it has come."""
 
+import asyncio
 import logging
 import math
 from collections.abc import Iterable
@@ -19,7 +20,7 @@ from gateway.sites.exports import LocalClient
 from ops.keeper.offsite.layout import CopyDamaged, CopyState, state_name
 from ops.keeper.offsite.objects import ObjectMirror
 from ops.keeper.offsite.provider import Provider, ProviderRefused
-from ops.keeper.offsite.scan import SCAN_START, scan_page
+from ops.keeper.offsite.scan import SCAN_START, Scanner
 from ops.keeper.offsite.settings import SettingsMirror
 from ops.keeper.offsite.states import read_state
 from ops.keeper.sites.backlog import Backlog, DelayedTime, Work, work_key
@@ -35,6 +36,9 @@ PUBLISH_SECONDS = 5.0
 """How often a busy store checks and replaces the published state. Providers charge per request."""
 IDLE_PUBLISH_SECONDS = 60.0
 COMPARISON_INTERVAL_SECONDS = 7 * 86_400.0
+RECHECK_SECONDS = 3600.0
+"""The interval after faults, whose cause may have outlasted the comparison."""
+_HAND_OVER_INTERVALS: Final = 3
 COMPARISON_PAGE_SECONDS = 5.0
 _OTHER_WRITER: Final = "another store has taken the copy over, or its state is damaged"
 
@@ -54,12 +58,16 @@ class Mirror:
         self._clock, self._saved = clients.clock, entry.progress
         self._source = Primary(LocalClient(site.context))
         # The state and the settings must not wait behind the objects.
-        self._control, self._bulk = Provider(clients, entry.record), Provider(clients, entry.record)
+        self._control = Provider(clients, entry.record, retries=1)
+        self._bulk = Provider(clients, entry.record)
         self._settings = SettingsMirror(site, self._control)
-        self._objects = ObjectMirror(site, self._source, self._bulk, self._note_difference)
+        self._objects = ObjectMirror(
+            site, self._source, self._bulk, self._note_difference, self._require_turn
+        )
+        self._scanner = Scanner(site, self._source, self._bulk, self._objects.data)
         self._objects.copied, self._different = self._saved.copied, self._saved.different
         self._listed = self._saved.checkpoint
-        self._backlog = Backlog(self._listed)
+        self._backlog = Backlog(self._listed, held_records_max=BACKLOG_RECORDS_MAX // 2)
         self._tasks = CopyTasks(site, self._backlog, self._objects.run)
         self._listed_time = DelayedTime(self._listed.time_ms)
         self._complete_time = DelayedTime(self._saved.complete_ms)
@@ -71,6 +79,8 @@ class Mirror:
         )
         self._checked_at = self._published_at = self._scanned_at = self._failed_at = -math.inf
         self._must_load_settings = self._must_publish = True
+        self._check_error: SiteError | None = None
+        self._checking, self._began_at = asyncio.Lock(), self._clock.monotonic()
 
     async def close(self) -> None:
         await self._tasks.close()
@@ -85,7 +95,7 @@ class Mirror:
             return await self._run_round()
         except SiteError as error:
             if isinstance(error, _CopyLost):
-                await self._start_resync(Position(), complete_ms=0)
+                await self._start_resync(Position(), complete_ms=0, faults=1)
             self._failed_at, self._must_publish = self._clock.monotonic(), True
             await self._save(replace(self._saved, error=str(error)[:ERROR_LENGTH_MAX]))
             return False
@@ -125,7 +135,9 @@ class Mirror:
         before, page = self._listed, await self._source.list_changes(self._listed.position)
         if (changes := page.changes).gap is not None:
             is_intact = changes.gap is Gap.OVERFLOWED and not self._different
-            await self._start_resync(changes.end, complete_ms=self._saved.complete_ms * is_intact)
+            await self._start_resync(
+                changes.end, complete_ms=self._saved.complete_ms * is_intact, faults=self._different
+            )
             return True
         self._add_changes(changes.changed)
         await self._settings.refresh(
@@ -159,8 +171,11 @@ class Mirror:
             is_paced and self._seconds_since(self._scanned_at) < COMPARISON_PAGE_SECONDS
         ):
             return scan
+        # An earlier writer goes on until its next check of the state.
+        if self._seconds_since(self._began_at) < _HAND_OVER_INTERVALS * PUBLISH_SECONDS:
+            return scan
         await self._check_state()
-        page = await scan_page(self._source, self._bulk, scan.next_key)
+        page = await self._scanner.scan_page(scan.next_key)
         self._scanned_at = self._clock.monotonic()
         self._different += page.unreadable
         for key in page.record_keys:
@@ -174,9 +189,8 @@ class Mirror:
         )
 
     async def _start_if_due(self, last: Comparison | None) -> Comparison:
-        now_ms = self._clock.now_ms()
+        now_ms, done = self._clock.now_ms(), self._saved.last_comparison
         if last is None:
-            done = self._saved.last_comparison
             return Comparison(
                 started_ms=now_ms, next_key=SCAN_START, request=done.request if done else b""
             )
@@ -188,7 +202,8 @@ class Mirror:
             return replace(
                 new, request=request.token, is_requested=True, reads_all_data=request.reads_all_data
             )
-        is_old = abs(now_ms - last.ended_ms) > 1000 * COMPARISON_INTERVAL_SECONDS
+        interval = RECHECK_SECONDS if done and done.different else COMPARISON_INTERVAL_SECONDS
+        is_old = abs(now_ms - last.ended_ms) > 1000 * interval
         return new if last.ended_ms and (is_old or self._different) else last
 
     def _note_difference(self, work: Work) -> None:
@@ -198,12 +213,13 @@ class Mirror:
             work.is_repair = False
             self._different += 1
 
-    async def _start_resync(self, start: Position, *, complete_ms: int) -> None:
+    async def _start_resync(self, start: Position, *, complete_ms: int, faults: int) -> None:
         if not self._saved.is_resync:
             log.warning("comparing all objects with the offsite copy, which may lack changes")
         resync = OffsiteProgress(
             checkpoint=Checkpoint(position=start),
             complete_ms=complete_ms,
+            different=faults,
             copied=self._objects.copied,
             last_comparison=self._saved.last_comparison,
         )
@@ -211,10 +227,26 @@ class Mirror:
             self.has_ended = True
             await self._save(resync)
 
+    async def _require_turn(self) -> None:
+        await self._check_state()
+        if not await self.site.is_in_term():
+            raise SiteError("this keeper no longer writes the copy")
+
     async def _check_state(self) -> None:
         """Raise _CopyLost unless the bucket has this store's last state, as checked recently."""
-        if self._seconds_since(self._checked_at) < PUBLISH_SECONDS:
-            return
+        async with self._checking:
+            if self._seconds_since(self._checked_at) >= PUBLISH_SECONDS:
+                try:
+                    await self._read_state()
+                    self._check_error = None
+                except SiteError as error:
+                    self._check_error = error
+                self._checked_at = self._clock.monotonic()
+        if self._check_error is not None:
+            raise self._check_error.with_traceback(None)
+
+    async def _read_state(self) -> None:
+        published = self._saved.sequence
         try:
             found = await read_state(self._control)
         except CopyDamaged as error:
@@ -223,22 +255,26 @@ class Mirror:
             raise _CopyLost(str(error)) if error.code == "NoSuchBucket" else error from None
         if found is not None and found.cluster_id != self._state.cluster_id:
             raise _CopyLost(_OTHER_WRITER)
-        if (found.sequence if found else 0) < self._saved.sequence:
+        # A program that empties the bucket misses the states that are written meanwhile.
+        is_outdated = (found.sequence if found else 0) < published
+        if is_outdated or not await self._settings.is_sample_intact(published):
             raise _CopyLost("the bucket has lost its contents, which are being copied again")
-        self._state, self._checked_at = found or self._state, self._clock.monotonic()
+        if found is not None and found.sequence >= self._state.sequence:
+            self._state = found
 
     async def _publish(self) -> None:
         """Write the state to the provider, and only then report it here."""
         await self._check_state()
         settings = await self._settings.upload()
         self._tasks.has_news, counted = False, self._different
-        progress = self._describe_progress()
+        progress, services = self._describe_progress(), self.site.context.encryption
         self._state = state = replace(
             self._state,
             sequence=progress.sequence,
             copy_keys=self._control.cipher.keys,
             complete_ms=progress.complete_ms,
             settings=settings,
+            encrypts_at_rest=self._state.encrypts_at_rest or bool(services and services.at_rest),
         )
         await self._control.write_record(state_name(state.sequence), state)
         await self._save(progress)

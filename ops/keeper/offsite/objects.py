@@ -5,7 +5,7 @@ The bucket can therefore be restored as it is at any moment.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from http import HTTPStatus
@@ -27,6 +27,7 @@ from gateway.metadata.sites.followed import is_same_version, with_attributes_of
 from gateway.operations.objects.encryption import decode_envelope, unwrap_data_key
 from gateway.operations.objects.ranges import stream_range
 from ops.keeper.batches import chunks
+from ops.keeper.offsite.data_objects import DataObjects
 from ops.keeper.offsite.layout import (
     DATA,
     RECORDS,
@@ -47,6 +48,7 @@ from ops.keeper.offsite.provider import (
 )
 from ops.keeper.offsite.transfers import Download, upload
 from ops.keeper.sites.backlog import Stage, Work
+from ops.keeper.sites.copy_tasks import Unsettled
 from ops.keeper.sites.data import SMALL_SIZE_BYTES, Lanes
 from ops.keeper.sites.local import LocalSite
 from ops.keeper.sites.primary import Primary
@@ -63,7 +65,7 @@ def _has_same_data(saved: SavedVersion, wanted: ObjectRecord) -> bool:
 
 
 class ObjectMirror:
-    """Copies and deletes versions. It calls `on_difference` before it changes anything."""
+    """Copies and deletes versions. Before a change, it calls `on_difference` and `require_turn`."""
 
     def __init__(
         self,
@@ -71,12 +73,15 @@ class ObjectMirror:
         source: Primary,
         provider: Provider,
         on_difference: Callable[[Work], None],
+        require_turn: Callable[[], Awaitable[None]],
     ) -> None:
         self._site = site
         self._context = site.context
         self._source = source
         self._provider = provider
         self._on_difference = on_difference
+        self._require_turn = require_turn
+        self.data = DataObjects(provider)
         self._lanes = Lanes()
         self._reads = asyncio.Semaphore(REQUESTS_AT_ONCE)
         self._name_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -87,15 +92,28 @@ class ObjectMirror:
         """Do the work's stage, and return whether versions are left to delete."""
         noncurrent = sorted(key for key in work.record_keys if key.startswith(keys.VERSIONS))
         bucket, has_deletions = self._site.bucket_names.get(work.key[2:10], ""), False
+        began = self._context.clock.monotonic()
         # The objects of a deleted bucket and of its successor can have the same names.
         async with self._name_locks.setdefault(data_names(work.key, bucket)[0], asyncio.Lock()):
             for some in list(chunks(noncurrent, _VERSIONS_PER_STEP)) or [()]:
                 absent = await self._copy_versions(work, bucket, some)
                 if work.stage is Stage.DELETE:
-                    await gather_all(self._delete(work, bucket, key) for key in absent)
+                    await gather_all(self._delete(work, key) for key in absent)
                 else:
                     has_deletions |= bool(absent)
+        if self._provider.unsettled and not has_deletions:
+            self._require_settled(bucket, [work.key, *noncurrent], began)
         return has_deletions
+
+    def _require_settled(self, bucket: str, slots: Sequence[bytes], checked_at: float) -> None:
+        unsettled = self._provider.unsettled
+        names = [
+            name for key in slots for name in (RECORDS + slot_of(key), *data_names(key, bucket))
+        ]
+        if (until := max(unsettled.get(name, checked_at) for name in names)) > checked_at:
+            raise Unsettled(until)
+        for name in names:
+            unsettled.pop(name, None)
 
     async def _copy_versions(self, work: Work, bucket: str, named: Sequence[bytes]) -> list[bytes]:
         """Copy the current version and the named ones, and return the keys that have none."""
@@ -129,10 +147,12 @@ class ObjectMirror:
         self, work: Work, new: SavedVersion, old: SavedVersion | None, current: SavedVersion | None
     ) -> None:
         """Put `new` into the slot that has `old`. Its data may be that of the `current` slot."""
-        record = new.record
+        record, slot = new.record, slot_of(new.key)
         is_same = old and old.bucket == new.bucket and _has_same_data(old, record)
         kept = old if old and is_same and await self._is_intact(old) else None
         if kept and is_same_version(kept.record, record):
+            await self.data.delete(slot, (), kept.data_name)
+            self.data.release(slot)
             return
         self._on_difference(work)
         if kept is None and current and _has_same_data(current, record):
@@ -141,10 +161,10 @@ class ObjectMirror:
             new = replace(kept, encoded=encode(with_attributes_of(kept.record, record)))
         elif not record.delete_marker:
             new = await self._upload(new, record)
-        await self._require_term()
-        if old and old.data and (new.data is None or new.data.name != old.data.name):
-            await self._delete_data(new.key, old.data.name)
-        await self._provider.write_record(RECORDS + slot_of(new.key), new)
+        await self._require_turn()
+        await self.data.delete(slot, [old.data.name] if old and old.data else (), new.data_name)
+        await self._provider.write_record(RECORDS + slot, new)
+        self.data.release(slot)
         self.copied += 1
 
     async def _is_intact(self, saved: SavedVersion) -> bool:
@@ -176,6 +196,7 @@ class ObjectMirror:
             "x-amz-metadata-directive": "REPLACE",
             SLOT_HEADER: slot_of(new.key),
         }
+        await self.data.claim(slot_of(new.key), name)
         with suppress(SiteError):
             done = await self._provider.send("PUT", name, headers=headers)
             fields_of(done, "CopyObjectResult")
@@ -203,6 +224,8 @@ class ObjectMirror:
         self, new: SavedVersion, record: ObjectRecord, parts: Sequence[PartRef]
     ) -> StoredData:
         async def upload_as(name: str) -> StoredData:
+            await self._require_turn()
+            await self.data.claim(slot_of(new.key), name)
             headers = data_headers(new.key, name, record)
             return await upload(self._provider, name, headers, await self._open(record, parts))
 
@@ -226,27 +249,11 @@ class ObjectMirror:
         assert not isinstance(stream, bytes)
         return StreamBody(stream)
 
-    async def _delete(self, work: Work, bucket: str, key: bytes) -> None:
-        old = await self._read_saved(key)
-        await self._require_term()
-        # Without a record, an interrupted copy may still have left data.
-        for name in [old.data.name] if old and old.data else data_names(key, bucket):
-            await self._delete_data(key, name)
+    async def _delete(self, work: Work, key: bytes) -> None:
+        old, slot = await self._read_saved(key), slot_of(key)
+        await self._require_turn()
+        await self.data.delete(slot, [old.data.name if old and old.data else DATA + slot])
+        self.data.release(slot)
         if old is not None:
             self._on_difference(work)
-            await self._provider.send("DELETE", RECORDS + slot_of(key))
-
-    async def _delete_data(self, key: bytes, name: str) -> None:
-        """Add a delete marker, unless another slot uses the name. The version stays readable."""
-        try:
-            found = await self._provider.find("HEAD", name)
-        except ProviderRefused as error:
-            if error.status == HTTPStatus.BAD_REQUEST:  # no object can have this name
-                return
-            raise
-        if found is not None and found.headers.get(SLOT_HEADER) == slot_of(key):
-            await self._provider.send("DELETE", name)
-
-    async def _require_term(self) -> None:
-        if not await self._site.is_in_term():
-            raise SiteError("this keeper no longer writes the copy")
+            await self._provider.send("DELETE", RECORDS + slot)

@@ -17,13 +17,15 @@ from gateway.operations.objects.versions import VERSION_ID
 from gateway.s3.headers import parse_iso8601
 from gateway.s3.signing import SigningCredentials
 from ops.keeper.offsite.layout import CopyCipher, StoredData
-from ops.keeper.replication.responses import require_healthy
+from ops.keeper.replication.responses import RemoteOverloaded, require_healthy
 from ops.store.clients import Clients
 from placement.runtime.progress import note_progress
 
 REQUESTS_AT_ONCE: Final = 96
 NAMES_PER_PAGE = 1000
 RETRY_SECONDS = 1.0
+SETTLE_SECONDS = 60.0
+"""How long after its failure a write is assumed to be able to take effect."""
 _RESPONSE_SIZE_BYTES_MAX: Final = 64 << 20
 
 R = TypeVar("R", bound=Record)
@@ -56,6 +58,8 @@ class Provider:
         self.cipher = CopyCipher(clients.key_chain, opened.copy_keys, clients.randomness)
         self._clock = clients.clock
         self._retries = retries
+        self.unsettled: dict[str, float] = {}
+        """The monotonic time until which a failed write may still change each name."""
         self._requests = asyncio.Semaphore(REQUESTS_AT_ONCE)
         self._client = S3Client(
             record.url,
@@ -79,9 +83,16 @@ class Provider:
         headers = {**(headers or {}), **content_md5_header(body)}
 
         async def attempt() -> RemoteResponse:
-            response = await self._client.request(method, self.bucket, name, query, headers, body)
-            if response.status >= HTTPStatus.BAD_REQUEST:
-                require_healthy(response)
+            try:
+                response = await self._client.request(
+                    method, self.bucket, name, query, headers, body
+                )
+                if response.status >= HTTPStatus.BAD_REQUEST:
+                    require_healthy(response)
+            except RemoteRequestError as error:
+                if method not in ("GET", "HEAD") and not isinstance(error, RemoteOverloaded):
+                    self.unsettled[name] = self._clock.monotonic() + SETTLE_SECONDS
+                raise
             if response.status >= 300 or (method != "GET" and b"<Error>" in response.body):
                 raise ProviderRefused(response)
             note_progress()
@@ -132,8 +143,11 @@ class Provider:
         position = {"start-after": after}
         while True:
             page, entries = await self._list(query | position, "ListBucketResult")
-            if entries or page.get("IsTruncated") != "true":
-                return [each["Key"] for each in entries]
+            names = [
+                each["Key"] for each in entries if each["Key"] != after
+            ]  # SeaweedFS repeats it
+            if names or page.get("IsTruncated") != "true":
+                return names
             position = _continue(
                 position, {"continuation-token": page.get("NextContinuationToken", "")}
             )

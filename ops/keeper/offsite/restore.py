@@ -21,7 +21,13 @@ from gateway.metadata.sites.offsite import (
 )
 from gateway.metadata.sites.saved_settings import SettingsLoader, master_key_names
 from gateway.metadata.transactions.space_reserve import USE_RESERVE
-from ops.keeper.offsite.layout import DATA, OWN_FOLDER, RECORDS, STATES, CopyDamaged, SavedVersion
+from ops.keeper.offsite.layout import (
+    RECORDS,
+    STATES,
+    CopyDamaged,
+    SavedVersion,
+    is_data_name,
+)
 from ops.keeper.offsite.provider import Provider, version_at
 from ops.keeper.offsite.restored_data import ProviderData
 from ops.keeper.offsite.settings import read_settings
@@ -153,8 +159,9 @@ class Restore:
     async def _finish(self) -> None:
         clock, objects = self._clients.clock, 0
         async for versions in self._provider.list_versions(""):
-            if (name := versions[0].name).startswith(DATA) or not name.startswith(OWN_FOLDER):
-                objects += version_at(versions, self._at_ms) is not None
+            # Data that is newer than the copy's time may just not have had its record yet.
+            if is_data_name(versions[0].name) and (version := version_at(versions, self._at_ms)):
+                objects += version == version_at(versions, self._saved.complete_ms)
         await (await self._read_settings()).start_histories(clock.now_ns() // 1000)
         await queue_unreplicated_versions(self.site.metastore, clock.now_ms())
         progress = replace(self._step, unrecorded=max(objects - self._step.records_with_data, 0))

@@ -51,6 +51,14 @@ class SettingsMirror:
     def has_changed(self) -> bool:
         return len(self._stored) < _SHARES
 
+    async def is_sample_intact(self, turn: int) -> bool:
+        data = self._stored.get(number := turn % _SHARES)
+        return (
+            data is None
+            or await self._provider.is_current(data)
+            or self._stored.get(number) != data
+        )
+
     async def load(self, shares: Sequence[StoredData]) -> int:
         """Start from what the provider has, and return the number of shares that it has lost."""
 

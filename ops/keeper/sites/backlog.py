@@ -16,7 +16,7 @@ from gateway.metadata.sites.records import Checkpoint
 
 RETRY_SECONDS_MAX = 30.0
 ATTEMPTS_BEFORE_REPORT: Final = 3
-"""After this many failures, work is reported as failed and no longer holds back deletions."""
+"""After this many failures, work is reported as failed."""
 
 
 class Stage(Enum):
@@ -58,9 +58,13 @@ def work_key(record_key: bytes) -> bytes:
 
 
 class Backlog:
-    """The unfinished work by key, and the checkpoints that wait for it."""
+    """The unfinished work by key, and the checkpoints that wait for it.
 
-    def __init__(self, reached: Checkpoint) -> None:
+    Failed copies hold back deletions only while at most `held_records_max` records wait.
+    """
+
+    def __init__(self, reached: Checkpoint, held_records_max: int = 0) -> None:
+        self._held_records_max = held_records_max
         self.work: dict[bytes, Work] = {}
         self.reached = reached
         self._round = 0
@@ -95,10 +99,11 @@ class Backlog:
         A deletion waits for the copies of its own and earlier rounds. Otherwise the loss of the
         primary could leave neither the old nor the new name of a renamed object.
         """
+        may_hold = self.count_records() <= self._held_records_max
         copying = [
             work.round
-            for work in self.work.values()
-            if work.stage is Stage.COPY and not work.has_failed
+            for work in self
+            if work.stage is Stage.COPY and (may_hold or not work.has_failed)
         ]
         first_copy = min(copying, default=self._round + 1)
         due = [
@@ -121,9 +126,17 @@ class Backlog:
         work.stage, work.is_running, work.failures = Stage.DELETE, False, 0
 
     def fail(self, work: Work, error: str, now: float) -> None:
-        work.retry_at = now + min(0.25 * 2 ** min(work.failures, 16), RETRY_SECONDS_MAX)
-        work.is_running, work.error = False, error
+        self._requeue(work, now + min(0.25 * 2 ** min(work.failures, 16), RETRY_SECONDS_MAX))
+        work.error = error
         work.failures += 1
+
+    def repeat(self, work: Work, at: float) -> None:
+        """Run finished work again at a time, or at once if its key has changed."""
+        self._requeue(work, 0.0 if work.following else at)
+        work.stage, work.failures = Stage.COPY, 0
+
+    def _requeue(self, work: Work, at: float) -> None:
+        work.retry_at, work.is_running = at, False
         if (later := work.following) is not None:
             work.record_keys |= later.record_keys
             work.lost_groups |= later.lost_groups

@@ -20,6 +20,13 @@ _WAIT_SECONDS: Final = 0.2
 log = logging.getLogger("ostraka.site")
 
 
+class Unsettled(Exception):
+    """The work is done, but a late write could undo it until a monotonic time."""
+
+    def __init__(self, until: float) -> None:
+        self.until = until
+
+
 def describe_failure(site: LocalSite, key: bytes, error: Exception) -> str:
     """Return the name of the object or setting with this record key, and the error."""
     name = key.decode(errors="backslashreplace")
@@ -63,6 +70,8 @@ class CopyTasks:
                 self._backlog.postpone_deletions(work)
             else:
                 self.end(work, None)
+        except Unsettled as unsettled:
+            self._backlog.repeat(work, unsettled.until)
         except Exception as error:
             self.end(work, error)
 

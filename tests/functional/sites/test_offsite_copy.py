@@ -5,7 +5,6 @@ import random
 import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,7 +12,7 @@ import pytest
 from tests.functional.sites.test_standby import ENCRYPTIONS, fill
 from tests.support.admin_callers import create_administrator, rights_of
 from tests.support.minio_process import needs_minio
-from tests.support.offsite_copy import OffsiteCopy, await_offsite, catch_up, copy_in_new_store
+from tests.support.offsite_copy import OffsiteCopy, await_offsite, catch_up
 from tests.support.site_pair import linked, outcome, read_store
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
@@ -85,7 +84,8 @@ def test_everything_is_restored_and_no_secret_leaves_in_plain_text(
             lambda: len({str(each("bucket", "compression", "kinds")) for each in usage}) == 1, 30
         )
         put(new, "afterwards")
-        assert "Restore into a new, empty store" in new.refused(*copy.restore)
+        assert "has finished" in new.refused(*copy.restore)
+    assert "Restore into a new, empty store" in store.refused(*copy.restore)
 
 
 def test_only_current_objects_at_the_provider_are_needed_and_none_is_left_over(
@@ -167,9 +167,9 @@ def test_damage_fails_a_restore_and_a_comparison_repairs_it(
     file.write_bytes(intact.replace(b"first 6.", b"first 7."))
     assert store.admin("offsite", "compare", "--read-data")["different"] == 2
     lost, garbled, *_ = copy.names("_ostraka/records/")
-    copy.erase(copy.versions(lost) + copy.versions("_ostraka/settings/7"))
+    copy.erase(copy.versions(lost))
     copy.s3.put_object(Bucket=copy.bucket, Key=garbled, Body=b"garbage")
-    assert store.admin("offsite", "compare")["different"] >= 3
+    assert store.admin("offsite", "compare")["different"] >= 2
     eventually(lambda: "offsite_differed" in problems(store), 30)
     catch_up(store)
     with copy.restored() as new:
@@ -184,10 +184,13 @@ def test_an_emptied_bucket_and_a_pause_are_caught_up(
     store.start()
     catch_up(store)
     assert len(copy.names("data/")) == 20
+    copy.erase(copy.versions("data/") + copy.versions("_ostraka/settings/"))  # the state survives
+    eventually(lambda: len(copy.names("data/")) == 20, 60)
+    catch_up(store)
     store.admin("offsite", "stop", "--yes")
     store.client().delete_object(Bucket="data", Key="2")
     put(store, "3", text="second")
-    copy.start(store)
+    assert "90 days" in copy.start(store, "--keep-days", "90")["expiry"]
     assert catch_up(store)["copied"] == 1
     assert len(copy.names("data/")) == len(copy.names("_ostraka/records/")) == 19
 
@@ -237,35 +240,26 @@ def test_a_standby_and_the_copy_share_the_journal(copy: OffsiteCopy, store: Stor
     assert copy.names("data/both")
 
 
-def test_a_rejected_key_stops_the_time_but_no_other_copy(tmp_path: Path) -> None:
-    with copy_in_new_store(tmp_path) as copy, copy.new_store() as store:
-        store.client().create_bucket(Bucket="data")
-        copy.start(store)
-        catch_up(store)
-        deny = {
-            "Effect": "Deny",
-            "Principal": "*",
-            "Action": "s3:PutObject",
-            "Resource": f"arn:aws:s3:::{copy.bucket}/data/stuck",
-        }
-        copy.s3.put_bucket_policy(Bucket=copy.bucket, Policy=json.dumps({"Statement": [deny]}))
-        put(store, "stuck")
-        written_ms = time.time() * 1000
-        put(store, "later")
-        status = await_offsite(store, lambda found: found["failed"] and found["copied"])
-        assert status["complete_ms"] < written_ms
-        assert status["failure"].startswith("data/stuck: the provider responds with 403")
-        copy.s3.delete_bucket_policy(Bucket=copy.bucket)
-        catch_up(store)
-        assert copy.names("data/") == ["data/later", "data/stuck"]
+def test_missing_records_fail_a_restore(copy: OffsiteCopy, store: StoreProcess) -> None:
+    catch_up(store)
+    store.kill()
+    copy.erase(copy.versions("_ostraka/records/")[:3])
+    with copy.new_store() as new:
+        assert failed_restore(copy, new)["unrecorded"] == 3
 
 
 def test_unusable_buckets_are_rejected(copy: OffsiteCopy) -> None:
     copy.s3.create_bucket(Bucket=copy.bucket)
     copy.s3.put_object(Bucket=copy.bucket, Key="precious")
+    copy.s3.create_bucket(Bucket="expiring")
+    rule = {"Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 1}}
+    copy.s3.put_bucket_lifecycle_configuration(
+        Bucket="expiring", LifecycleConfiguration={"Rules": [rule]}
+    )
     address, *credentials = copy.access
     with copy.new_store() as store:
         for arguments, reason in (
+            ((f"{copy.link.url}/expiring", *credentials), "expires its current objects"),
             (copy.access, "it has other objects"),
             ((copy.link.url, *credentials), "https://HOST/BUCKET"),
             ((address, *credentials, "--access-key", "unknown"), "InvalidAccessKeyId"),

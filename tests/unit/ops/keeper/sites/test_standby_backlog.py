@@ -53,3 +53,14 @@ def test_the_time_of_a_lagging_standby_advances_but_is_never_early() -> None:
     delayed = DelayedTime(0)
     for position in range(100):
         assert position - 10 <= delayed.update(position, position + 10, position + 10) <= position
+
+
+def test_a_deletion_waits_for_a_copy_that_is_queued_behind_its_keys_earlier_work() -> None:
+    backlog, old, new = Backlog(Checkpoint()), b"o/bucket00old", b"o/bucket00new"
+    earlier = backlog.add(new)
+    backlog.end_round(Checkpoint())
+    backlog.postpone_deletions(earlier)
+    backlog.add(new)
+    backlog.postpone_deletions(backlog.add(old))
+    backlog.end_round(Checkpoint())
+    assert backlog.start_due(0) == [earlier]
