@@ -96,7 +96,7 @@ def with_counted_schemes(
 ) -> ClusterMap:
     """Return a map that lists the schemes which a count of all blobs found.
 
-    The count must have begun under `current`. Unless it is complete, it can only add schemes.
+    A complete count must have begun under `current`. Any other count can only add schemes.
     Narrower forms of a listed scheme are left out, so that small blobs do not change the map.
     """
     kept = set(current.active_schemes if is_complete else current.stored_schemes)

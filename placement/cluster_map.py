@@ -276,6 +276,18 @@ class ClusterMap:
         schemes = self.schemes_on(drive_class) or self.stored_schemes_on(drive_class)
         return next(iter(schemes), usual.on(drive_class))
 
+    def encode_layout(self) -> bytes:
+        """Serialize the map without its epoch and its schemes, which place no stored shard."""
+        return replace(
+            self,
+            epoch=Epoch(0),
+            scheme=Scheme(1, 0),
+            classes=(),
+            bucket_schemes=(),
+            small_object_bytes=0,
+            stored_schemes=frozenset(),
+        ).encode()
+
     def encode(self) -> bytes:
         """Serialize the map as a version byte followed by MessagePack."""
         fields: list[object] = [

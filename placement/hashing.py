@@ -112,6 +112,11 @@ class Placement:
                     cluster, ancestors, known and known.of_class(name), name
                 )
 
+    @cached_property
+    def layout(self) -> bytes:
+        """The map without its epoch and schemes. Maps with the same layout place all shards alike."""
+        return self.map.encode_layout()
+
     def of_class(self, drive_class: str) -> "Placement":
         """Return the placement of the blobs that are bound to a drive class, or to none."""
         return self._by_class.get(drive_class, self)

@@ -39,12 +39,11 @@ async def record_class_usage(
     """
 
     def edit(current: ClusterMap) -> ClusterMap:
-        if current.epoch != usage.epoch:
-            raise MapChangeError("the cluster map has changed since the count began")
-        return with_counted_schemes(current, usage.schemes, is_complete=usage.is_complete)
+        if current.epoch != known.epoch:
+            raise MapChangeError("the cluster map has just changed")
+        may_remove = usage.is_complete and current.epoch == usage.epoch
+        return with_counted_schemes(current, usage.schemes, is_complete=may_remove)
 
-    if known.epoch != usage.epoch:
-        return
     if edit(known).stored_schemes == known.stored_schemes:
         return
     try:
@@ -52,4 +51,4 @@ async def record_class_usage(
     except (MapChangeError, OperationFailed) as error:
         log.info("the stored schemes are recorded after the next count: %s", error)
         return
-    on_change(usage.epoch, new.epoch)
+    on_change(known.epoch, new.epoch)

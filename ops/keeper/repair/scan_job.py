@@ -7,9 +7,10 @@ missing shard itself, and asks the range leaders for anything more. It never del
 result is what status reports, and what allows an epoch to close.
 
 A scan runs when the map changes, when a drive fails or is replaced, and when a drive returns without
-proof that it has kept its shards. While the scan's checkpoint holds (`catch_up`), a restart or a write
-that skips a drive needs no scan. Without one, they do: damage marks are deleted *before* the records
-are read, so a write that skips a drive during the scan makes a new mark and triggers another scan.
+proof that it has kept its shards. While the scan's checkpoint holds (`catch_up`), a restart, a change of
+the map's schemes or a write that skips a drive needs no scan. Without one, they do: damage marks are
+deleted *before* the records are read, so a write that skips a drive during the scan makes a new mark
+and triggers another scan.
 """
 
 import asyncio
@@ -31,6 +32,7 @@ from ops.keeper.repair.catch_up.follower import (
     CheckpointLost,
     discard_checkpoint,
 )
+from ops.keeper.repair.catch_up.map_layouts import is_layout_unchanged_since
 from ops.keeper.repair.catch_up.records import ScanSummary
 from ops.keeper.repair.catch_up.rules import CHECKPOINT_FORMAT, why_checkpoint_is_unusable
 from ops.keeper.repair.damaged_records import DamagedRecordRepair
@@ -249,6 +251,8 @@ class ShardScan:
             # A drive that is no longer slow lacks the shards that writes have put on spares.
             self.progress.covered -= self._slow - view.slow
             self._slow = view.slow
+            scanned = self.progress.epoch
+            self.progress.carry_over(scanned, await self._newest_covered_epoch(scanned, view))
             if not (self.progress.due or await self._is_scan_needed(view)):
                 return await self._follow_writes(view)
             self.progress.due = True
@@ -285,6 +289,14 @@ class ShardScan:
             )
         )
 
+    async def _newest_covered_epoch(self, scanned: int, view: PlacementView) -> int:
+        """Return the view's epoch if a scan under the map `scanned` holds for it, or else `scanned`."""
+        cluster = view.placement.map
+        if not scanned or self._catch_up is None:
+            return scanned
+        is_unchanged = await is_layout_unchanged_since(self._metastore, scanned, cluster)
+        return cluster.epoch if is_unchanged else scanned
+
     def _has_node_restarted(self, view: PlacementView) -> bool:
         """Return whether a node with drives in use has started since the last scan began."""
         return bool(self._node_runs().restarted_drives(view.placement.map, self.progress.node_runs))
@@ -311,7 +323,10 @@ class ShardScan:
         catch_up = await CatchUp.resume(self._context)
         summary, cluster = catch_up.checkpoint.summary if catch_up else None, view.placement.map
         # Only a scan of this leader's own term may close an epoch (see `epoch_closing`).
-        if summary and (summary.epoch != cluster.epoch or cluster.open_epochs):
+        if summary and (
+            cluster.open_epochs
+            or not await is_layout_unchanged_since(self._metastore, summary.epoch, cluster)
+        ):
             summary = None
         if catch_up and summary:
             await self.redundancy.load(catch_up.checkpoint.since)
@@ -414,7 +429,7 @@ class ShardScan:
         self.damaged_records.begin()
         saved = await load_scan(self._metastore) if self._may_resume else None
         self._is_saved |= saved is not None
-        if not (saved and self._relies_on_checkpoint(saved, view)):
+        if not (saved and await self._relies_on_checkpoint(saved, view)):
             self._stop_catching_up("the last check was interrupted")
             if view.placement.map.stored_format >= CHECKPOINT_FORMAT:
                 await discard_checkpoint(self._metastore, self._led())
@@ -439,9 +454,11 @@ class ShardScan:
         self._may_resume = False
         return scan
 
-    def _relies_on_checkpoint(self, saved: SavedScan, view: PlacementView) -> bool:
+    async def _relies_on_checkpoint(self, saved: SavedScan, view: PlacementView) -> bool:
         """Return whether a saved scan can continue, together with the loaded checkpoint."""
-        is_current = saved.findings is not None and saved.findings.epoch == view.placement.map.epoch
+        is_current = saved.findings is not None and await is_layout_unchanged_since(
+            self._metastore, saved.findings.epoch, view.placement.map
+        )
         return bool(
             is_current and self._catch_up and saved.since == self._catch_up.checkpoint.since
         )
@@ -449,7 +466,8 @@ class ShardScan:
     def _resume(self, scan: _RunningScan, saved: SavedScan, view: PlacementView) -> bool:
         """Resume an earlier leader's shard scan, or return False if too little of it is valid.
 
-        Without its checkpoint, the scan is valid only for the nodes that have not restarted since.
+        Without its checkpoint, the scan is valid only under its own map, and only for the nodes that
+        have not restarted since.
         """
         cluster, runs, findings = view.placement.map, self._node_runs(), saved.findings
         uninterrupted = runs.uninterrupted_drives(cluster, saved.node_runs)
@@ -458,7 +476,7 @@ class ShardScan:
         elif saved.since or view.live.isdisjoint(uninterrupted):
             return False
         self.progress.expected = saved.known or None
-        if findings is not None and findings.epoch == view.placement.map.epoch:
+        if findings is not None and (self._catch_up is not None or findings.epoch == cluster.epoch):
             findings.interrupted |= {drive.drive_id for drive in cluster.drives} - uninterrupted
             findings.needs_retry |= findings.damaged_records > 0
             scan.findings, scan.began = findings, self._clock.monotonic()
@@ -645,6 +663,7 @@ class ShardScan:
         if self._is_saved:
             await save_scan(self._metastore, None, self._led())
             self._is_saved = False
+        epoch = await self._newest_covered_epoch(findings.epoch, self._view())
         if scan is not self._scan:
             return
         self._scan = None
@@ -656,8 +675,8 @@ class ShardScan:
         progress.covered = (live & now.live) - findings.offline - findings.interrupted
         progress.unseen = frozenset(findings.offline)
         progress.written_off = (now.lost & findings.lost) - findings.offline
-        progress.due = bool(now.live - progress.covered) or now.placement.map.epoch > findings.epoch
-        progress.epoch, progress.node_runs = findings.epoch, scan.node_runs
+        progress.due = bool(now.live - progress.covered) or now.placement.map.epoch > epoch
+        progress.epoch, progress.node_runs = epoch, scan.node_runs
         progress.due |= self._catch_up is None and self._has_node_restarted(now)
         progress.known, progress.expected = findings.examined, None
         progress.missing, progress.unreadable = findings.missing, findings.unreadable

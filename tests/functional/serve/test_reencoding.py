@@ -71,3 +71,28 @@ def test_objects_are_unchanged_for_clients_and_the_store_can_shrink(tmp_path):
         store.kill()
         store.start()
         assert read_everything(s3) == before
+
+
+@pytest.mark.faults
+def test_a_bucket_scheme_and_its_reencoding_start_no_shard_scan(tmp_path):
+    with served(tmp_path / "store", ("--workers", "1"), constants=QUICK) as store:
+
+        def wait_for_checked_blobs(epoch):
+            def is_verified():
+                status = store.admin("status")
+                return status["state"] == "ok" and status["duties"]["repair"]["epoch"] >= epoch
+
+            eventually(is_verified, 60)
+            return store.admin("status")["duties"]["repair"]["walked"]
+
+        before, s3 = wait_for_checked_blobs(epoch=1), store.client()
+        s3.create_bucket(Bucket="logs")
+        for number in range(30):
+            s3.put_object(Bucket="logs", Key=str(number), Body=bytes(1000))
+        store.admin("bucket", "scheme", "logs", "3+3")
+        assert store.admin("bucket", "reencode", "logs")["objects"] == 30
+        assert wait_for_checked_blobs(epoch=2) == before
+        store.admin("bucket", "scheme", "logs", "default")
+        assert store.admin("bucket", "reencode", "logs")["objects"] == 30
+        # The next count removes 3+3 from the map.
+        assert wait_for_checked_blobs(epoch=3) == before

@@ -112,3 +112,19 @@ def unseen_drives_start_no_scan(world):
         return await is_scan_needed(self, replace(view, awaited=self.progress.unseen))
 
     scan_job.ShardScan._is_scan_needed = without_unseen_drives
+
+
+@mutation("a change of schemes needs no scan of all blobs", "fair")
+def every_epoch_needs_a_scan(world):
+    async def is_same_epoch(metastore, epoch, cluster):
+        return epoch == cluster.epoch
+
+    scan_job.is_layout_unchanged_since = is_same_epoch
+
+
+@mutation("a scan holds for a later map only if nothing but schemes has changed", "fair")
+def scans_hold_for_any_later_map(world):
+    async def is_earlier_epoch(metastore, epoch, cluster):
+        return epoch <= cluster.epoch
+
+    scan_job.is_layout_unchanged_since = is_earlier_epoch

@@ -158,6 +158,10 @@ PROMISES = (
         ),
     ),
     Promise(
+        "a scan holds for later maps that differ only in their schemes, and for no others",
+        ("every_epoch_needs_a_scan", "scans_hold_for_any_later_map"),
+    ),
+    Promise(
         "a drive is spared the scan only if it still holds its position at the checkpoint",
         ("any_position_is_trusted", "only_the_latest_position_is_compared"),
     ),

@@ -14,10 +14,13 @@ from ops.keeper.repair import scan_job, shard_scan, tolerance_counts
 from ops.keeper.repair.absent_drives import OfflineDriveMonitor
 from ops.keeper.repair.catch_up import backlog, follower
 from ops.keeper.repair.node_runs import NodeProcessIds
-from ops.keeper.repair.ranges import passes
+from ops.keeper.repair.ranges import leader, passes
+from ops.store.map_store import MapStore
 from ops.store.metadata_age import hold_deletion
+from placement.class_changes import with_bucket_scheme_added
 from placement.ids import BlobId
 from placement.metastore.interface import Range
+from placement.schemes import Scheme
 from storage_node.formats.segment_record import shard_key
 from storage_node.interface import ShardId
 from tests.sim.checks import used_blobs
@@ -48,6 +51,7 @@ async def _is_reported_ok(context: ScenarioContext) -> bool:
     return (
         repair is not None
         and not repair.pending
+        and repair.epoch >= cluster.epoch
         and len(repair.covered_slots) == len(members.drives) == len(cluster.drives)
         and not runs.restarted_drives(cluster, repair.scanned_runs)
         and not await have_writes_skipped_drives(observer.metastore, cluster, ())
@@ -305,9 +309,59 @@ async def shard_disappears_without_a_reason(context: ScenarioContext) -> None:
         raise InvariantViolation("the count has not led to the shard's repair")
 
 
+async def _add_bucket_scheme(context: ScenarioContext) -> None:
+    await MapStore(context.operator).change(lambda now: with_bucket_scheme_added(now, Scheme(1, 2)))
+    await context.world.observer.topology.refresh()
+
+
+@scenario("every_epoch_needs_a_scan", nodes=4, sweeps=False)
+async def schemes_change_in_stores_of_two_sizes(context: ScenarioContext) -> None:
+    """No old blob is checked, even if the keeper learns of the change only when it starts."""
+    for size in (20, 100):
+        await _fill(context, size, f"size{size}-")
+        spy = mock.AsyncMock(side_effect=passes.list_blobs)
+        with mock.patch.object(passes, "list_blobs", spy) as listings, without_count():
+            context.world.keepers[0].process.kill()
+            await _add_bucket_scheme(context)
+            await _replace_keeper(context)
+            await _wait_until_ok(context)
+            await _add_bucket_scheme(context)
+            await _wait_until_ok(context)
+            await context.sleep(5.0)
+        if (walked := context.repair_of(0).scan.progress.walked) > SNAPSHOT_PARTS_MAX:
+            raise InvariantViolation(f"{walked} of {size} were checked")
+        if listings.call_count:
+            raise InvariantViolation("the drives were listed")
+
+
+@scenario("scans_hold_for_any_later_map", nodes=4, sweeps=False)
+async def scheme_changes_right_after_a_drain_begins(context: ScenarioContext) -> None:
+    """The keeper sees both changes at once. Its earlier scan must not close the epoch."""
+    await _fill(context, NEW_OBJECTS)
+    topology = context.world.observer.topology
+    with mock.patch.object(leader.RangeLeader, "update", mock.AsyncMock()), without_count():
+        with mock.patch.object(scan_job.ShardScan, "work", mock.AsyncMock(return_value=False)):
+            await context.drain(await context.drive_of_some_shard())
+            await _add_bucket_scheme(context)
+        await context.sleep(20.0)
+        if not topology.map.open_epochs:
+            raise InvariantViolation("the epoch was closed before any shard had moved")
+    await context.wait_until("the epoch is closed", lambda: not topology.map.open_epochs)
+
+
 @scenario("scans_do_not_wait_for_absent_drives", nodes=4, sweeps=False)
 async def machine_restarts_during_a_long_scan(context: ScenarioContext) -> None:
     """The scan goes on from its last checkpoint, under a new leader, and needs no second round."""
+    await _restart_during_a_long_scan(context, changes_scheme=False)
+
+
+@scenario("every_epoch_needs_a_scan", nodes=4, sweeps=False)
+async def scheme_changes_during_a_long_scan(context: ScenarioContext) -> None:
+    """A new leader resumes the scan of the earlier map, and no second scan follows."""
+    await _restart_during_a_long_scan(context, changes_scheme=True)
+
+
+async def _restart_during_a_long_scan(context: ScenarioContext, *, changes_scheme: bool) -> None:
     objects, world = 60, context.world
     await _fill(context, objects)
     locate = scan_job.check_placement
@@ -326,6 +380,8 @@ async def machine_restarts_during_a_long_scan(context: ScenarioContext) -> None:
         first = context.repair_of(0).scan.progress
         await context.wait_until("most blobs are scanned", lambda: first.walked >= 40, 120.0)
         assert first.walked < objects, "the scan was not slowed down"
+        if changes_scheme:
+            await _add_bucket_scheme(context)
         world.nodes[HOST].kill(power=False)
         await _put(context, "new", NEW_OBJECTS)
         await _replace_keeper(context)

@@ -47,8 +47,11 @@ class PartitionSignatures:
             drive.slot: drive.drive_id + bytes([drive.drive_id in view.present, 0])
             for drive in view.placement.map.drives
         }
-        epoch = view.placement.map.epoch.to_bytes(8, "big")
-        self.of_all_drives = _checksum(b"".join([epoch, *self._states.values()]))
+        if view.placement.map.open_epochs:  # any new epoch makes running moves fail
+            version = view.placement.map.epoch.to_bytes(8, "big")
+        else:
+            version = view.placement.layout + bytes(self._widths)
+        self.of_all_drives = _checksum(b"".join([version, *self._states.values()]))
         """A checksum of all drives' states, which a small store uses for every partition."""
 
     def of(self, partition: Partition) -> int:

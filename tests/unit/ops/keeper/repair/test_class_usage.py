@@ -47,6 +47,19 @@ async def test_a_count_updates_the_stored_schemes_only_as_far_as_it_proves() -> 
         assert after.epoch == progress.epoch == 5 + (stored != before.stored_schemes), usage
 
 
+async def test_a_count_that_began_under_an_earlier_map_only_adds_schemes() -> None:
+    before = with_bucket_schemes(with_bucket_schemes(class_map("shh shh shh"), [RETIRED]), [])
+    before = dataclasses.replace(before, epoch=Epoch(5))
+    maps, progress = MapStore(MemoryMetastore(FakeClock())), ScanProgress(epoch=4)
+    assert await maps.replace(before, 0)
+    usage = ClassUsage(4, frozenset([UNLISTED]), True)
+    await record_class_usage(maps, before, usage, progress.carry_over)
+    after, _ = await maps.current()
+    assert after is not None
+    assert after.stored_schemes == {DEFAULT, RETIRED, UNLISTED}
+    assert progress.epoch == 4
+
+
 async def test_a_count_that_was_resumed_or_met_a_damaged_record_is_incomplete() -> None:
     resumed = RedundancyCounter()
     resumed.add_totals({2: (1, 1)})
