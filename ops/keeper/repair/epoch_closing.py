@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
 from ops.errors import OperationFailed
 from ops.keeper.job_status import ShardMovesStatus
-from ops.keeper.repair.scan_job import ScanProgress
+from ops.keeper.repair.scan_state import ScanProgress
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId

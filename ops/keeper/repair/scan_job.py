@@ -49,6 +49,7 @@ from ops.keeper.repair.ranges.records import RangeRequest, has_open_requests, po
 from ops.keeper.repair.scan_state import (
     SavedScan,
     ScanFindings,
+    ScanProgress,
     load_scan,
     save_scan,
 )
@@ -88,57 +89,6 @@ REBUILDS_BEFORE_DELEGATING = 16
 """The number of missing shards per drive at which the scan hands their rebuild to all keepers."""
 
 log = logging.getLogger("ostraka.keeper.repair")
-
-
-class ScanProgress(msgspec.Struct):
-    """The result of the last shard scan, and the progress of the running one.
-
-    `due` is true while a scan is needed or running. `covered` are the drives that the last complete
-    scan covered, and `unseen` are drives that were offline during that scan and may return.
-    `misplaced` counts shards that are not where the map of `epoch` wants them. `unlisted` counts
-    objects whose part table was unreadable.
-    """
-
-    due: bool = True
-    covered: frozenset[DriveId] = frozenset()
-    unseen: frozenset[DriveId] = frozenset()
-    written_off: frozenset[DriveId] = frozenset()
-    """Drives that were lost during the whole last scan and have not returned since."""
-    node_runs: Mapping[str, bytes] = msgspec.field(default_factory=dict)
-    """The id of each node's process when the last scan began to read the object metadata."""
-    missing: int = 0
-    unreadable: int = 0
-    unlisted: int = 0
-    tolerance: int | None = None
-    misplaced: int = 0
-    examined: int = 0
-    epoch: int = 0
-    walked: int = 0
-    """The number of blobs examined by all scans."""
-    expected: int | None = None
-    """The running scan's estimated number of blobs, or None if unknown."""
-    known: int = 0
-    """The number of blobs in the last complete scan."""
-
-    @property
-    def blobs_left_to_scan(self) -> int | None:
-        """The number of blobs that the scan has yet to examine, or None if unknown."""
-        if not self.due:
-            return 0
-        return None if self.expected is None else max(self.expected - self.examined, 0)
-
-    def carry_over(self, old_epoch: int, new_epoch: int) -> None:
-        """Let a scan of one map also count for the next map, which has the same placement."""
-        if self.epoch == old_epoch:
-            self.epoch = new_epoch
-
-    def pending_shard_count(self, live: frozenset[DriveId]) -> int:
-        """Return the number of shards known to be missing.
-
-        It is at least 1 while a scan is due, or if a `live` drive has not been scanned, because
-        such a drive may have just returned empty.
-        """
-        return max(self.missing, 1) if self.due or live - self.covered else self.missing
 
 
 class _RunningScan(msgspec.Struct):

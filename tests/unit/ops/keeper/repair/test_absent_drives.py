@@ -19,7 +19,7 @@ from ops.keeper.repair.epoch_closing import (
     cluster_drive_conditions_reader,
     local_drive_conditions_reader,
 )
-from ops.keeper.repair.scan_job import ScanProgress
+from ops.keeper.repair.scan_state import ScanProgress
 from ops.processes.keeper_command import ClusterJobs
 from ops.store.map_store import MapStore
 from placement.cluster_map import DriveState

@@ -4,7 +4,7 @@ import dataclasses
 
 from gateway.metadata import keys
 from ops.keeper.repair.class_usage import ClassUsage, record_class_usage
-from ops.keeper.repair.scan_job import ScanProgress
+from ops.keeper.repair.scan_state import ScanProgress
 from ops.keeper.repair.tolerance_counts import RECOUNT_INTERVAL_SECONDS, RedundancyCounter
 from ops.store.map_store import MapStore
 from placement.class_changes import with_bucket_schemes
