@@ -26,6 +26,7 @@ _BATCH_EVENTS_MAX = 1000
 _BATCH_SIZE_BYTES_MAX = 4 << 20
 _CHANGE_OVERHEAD_BYTES = 300
 _INSERTED_KEYS_MAX = 200
+_PAST_READERS_MAX = 4
 
 
 class KeyChangeStates(NamedTuple):
@@ -81,7 +82,7 @@ class RecentRevisions:
         self._size_bytes = 0
         self._changes_max = changes_max
         self._size_bytes_max = size_bytes_max
-        self._past: PastKeys | None = None
+        self._past: dict[int, PastKeys] = {}
 
     def append(self, revision: int, changes: Iterable[KeyChangeStates]) -> None:
         """Record a revision's changes, evicting the oldest revisions to stay within limits."""
@@ -110,7 +111,7 @@ class RecentRevisions:
             self._changes -= len(entry.changes)
             self._size_bytes -= entry.size_bytes
         self.floor = min(self.floor, revision)
-        self._past = None
+        self._past.clear()
 
     def undo(self, revision: int, present: int) -> dict[bytes, KeyValue | None]:
         """Return the state at `revision` of every key that changed between then and `present`.
@@ -127,12 +128,15 @@ class RecentRevisions:
         return past
 
     def past_keys(self, revision: int, present: int) -> PastKeys:
-        """Return what `undo` does, but reuse the last result for the next page of the same read."""
+        """Return what `undo` does, but reuse recent results for further reads at their revisions."""
         if revision < self.floor:
             raise RevisionCompacted(self.floor)
-        past = self._past
-        if past is None or past.revision != revision or past.present > present:
-            past = self._past = PastKeys(revision)
+        past = self._past.pop(revision, None)
+        if past is None or past.present > present:
+            past = PastKeys(revision)
+        if len(self._past) >= _PAST_READERS_MAX:
+            del self._past[next(iter(self._past))]
+        self._past[revision] = past
         past.extend(self.undo(past.present, present), present)
         return past
 
@@ -154,8 +158,8 @@ class RecentRevisions:
     def _evict_oldest(self) -> None:
         entry = self._entries.popleft()
         self.floor = entry.revision
-        if self._past is not None and self._past.revision < self.floor:
-            self._past = None
+        if self._past and (oldest := min(self._past)) < self.floor:
+            del self._past[oldest]
         self._changes -= len(entry.changes)
         self._size_bytes -= entry.size_bytes
 

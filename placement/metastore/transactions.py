@@ -443,7 +443,10 @@ def read_range(
         return _read_past_page(space, changed, request, header_revision)
     past = dict(newer or {})
     if request.revision and request.revision != revision:
-        past.update(recent.undo(request.revision, revision))
+        if request.range_end is not None:
+            past.update(recent.undo(request.revision, revision))
+        elif request.key in (states := recent.past_keys(request.revision, revision).states):
+            past[request.key] = states[request.key]
     bounds = ((request.key, request.range_end),)
     past = {key: kv for key, kv in past.items() if _any_range_contains(bounds, key)}
     if not past:
