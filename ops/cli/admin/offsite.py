@@ -166,7 +166,7 @@ def restore(
         ),
     ] = None,
 ) -> None:
-    """Restore a copy into this store, which must be new. If the command ends, the restore goes on."""
+    """Restore a copy into this store, which must be new. If the command ends, the restore continues."""
     body = _access_fields(address, access_key, secret_key_file, region)
     copy_keys = derive_copy_keys(decode_keys(read_cluster_key(old_key_file)))
     body["copy_keys"] = [b64encode(key).decode() for key in copy_keys]

@@ -171,7 +171,7 @@ class Mirror:
             is_paced and self._seconds_since(self._scanned_at) < COMPARISON_PAGE_SECONDS
         ):
             return scan
-        # An earlier writer goes on until its next check of the state.
+        # An earlier writer continues until its next check of the state.
         if self._seconds_since(self._began_at) < _HAND_OVER_INTERVALS * PUBLISH_SECONDS:
             return scan
         await self._check_state()
@@ -255,7 +255,7 @@ class Mirror:
             raise _CopyLost(str(error)) if error.code == "NoSuchBucket" else error from None
         if found is not None and found.cluster_id != self._state.cluster_id:
             raise _CopyLost(_OTHER_WRITER)
-        # A program that empties the bucket misses the states that are written meanwhile.
+        # A program that empties the bucket misses the states that are written in the meantime.
         is_outdated = (found.sequence if found else 0) < published
         if is_outdated or not await self._settings.is_sample_intact(published):
             raise _CopyLost("the bucket has lost its contents, which are being copied again")

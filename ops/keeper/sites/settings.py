@@ -126,7 +126,7 @@ class SettingsCopier:
             return None
         if own and own.error:
             stored = None
-        elif self._is_own_change(key, own, wanted):
+        elif await self._is_own_change(key, own, wanted):
             forms = without_secret(key, own.value if own else None), without_secret(key, portable)
             if key.startswith(_RAW_SETTINGS) or any(isinstance(each, Record) for each in forms):
                 await self._kept.keep_setting(key, *forms)
@@ -140,13 +140,18 @@ class SettingsCopier:
         )
         return DeleteRange(key) if value is None else Put(key, value)
 
-    def _is_own_change(self, key: bytes, own: PeerRecord | None, wanted: PeerRecord | None) -> bool:
+    async def _is_own_change(
+        self, key: bytes, own: PeerRecord | None, wanted: PeerRecord | None
+    ) -> bool:
         """Return whether this site may have changed a record without the primary's knowledge."""
         divergence = self._objects.divergence
         if divergence is None or key.startswith(WRITTEN_AT_BOTH_SITES):
             return False
         if own is not None:
-            return divergence.own_revision < own.mod_revision < self._site.term
+            # What has changed since this role's first term is a copy, unless the primary went back.
+            (term,) = await self._site.metastore.get_many([keys.STANDBY_TERM])
+            end = term.create_revision if term and not divergence.is_restore else self._site.term
+            return divergence.own_revision < own.mod_revision < end
         if divergence.is_restore and key.startswith(keys.ACCESS_KEYS):
             return True  # it may have been deleted since the backup
         return wanted is not None and wanted.mod_revision <= divergence.peer_revision

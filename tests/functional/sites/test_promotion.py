@@ -286,3 +286,17 @@ def test_the_primary_does_not_undo_a_later_recheck_of_an_ldap_user(tmp_path: Pat
         sites.second.admin("site", "compare")
         sites.catch_up()
         assert "Buckets" not in outcome(s3.list_buckets)
+
+
+def test_a_restart_in_the_first_copy_does_not_make_copied_settings_kept_writes(
+    tmp_path: Path,
+) -> None:
+    with two_sites(tmp_path) as near, linked(near.first, near.second, delay=0.2) as sites:
+        s3, standby = sites.first.client(), sites.second.client()
+        s3.create_bucket(Bucket="data")
+        sites.connect()
+        eventually(lambda: standby.list_buckets()["Buckets"], 60)
+        sites.second.kill()
+        s3.put_bucket_versioning(Bucket="data", VersioningConfiguration={"Status": "Enabled"})
+        sites.second.start()
+        assert not sites.catch_up()["kept_bucket"]
