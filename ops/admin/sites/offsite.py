@@ -203,7 +203,7 @@ async def start_restore(
             raise refusal(message, "offsite_restoring")
         at_ms, progress = old.record.at_ms, replace(old.progress, error="")
         if old.record.mode is OffsiteMode.RESTORE_FAILED:
-            progress = OffsiteProgress(restored_name="")
+            progress = OffsiteProgress(restored_name="", complete_ms=old.progress.complete_ms)
     elif old and old.record.mode is OffsiteMode.RESTORED:
         message = (
             "This store's restore has finished. `ostraka admin offsite status` shows its result."

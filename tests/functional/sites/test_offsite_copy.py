@@ -246,6 +246,10 @@ def test_missing_records_fail_a_restore(copy: OffsiteCopy, store: StoreProcess) 
     copy.erase(copy.versions("_ostraka/records/")[:3])
     with copy.new_store() as new:
         assert failed_restore(copy, new)["unrecorded"] == 3
+    copy.s3.put_object(Bucket=copy.bucket, Key=copy.names("_ostraka/records/")[0], Body=b"garbage")
+    with copy.new_store() as new:
+        for _ in range(2):  # a retry must count them too
+            assert failed_restore(copy, new)["unrecorded"] == 4
 
 
 def test_unusable_buckets_are_rejected(copy: OffsiteCopy) -> None:
