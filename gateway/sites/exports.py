@@ -38,18 +38,18 @@ T = TypeVar("T")
 
 
 class LocalClient(NamedTuple):
-    """Answers queries for this site's own records, as a `SiteClient` does for the other site's."""
+    """Runs queries for this site's own records, as a `SiteClient` does for the other site's."""
 
     context: Context
 
     async def call(self, query: Query, result_type: type[T]) -> T:
         assert isinstance(query, ListChanges | ReadRecords | ScanRecords)
-        result = await answer_query(self.context, query)
+        result = await run_query(self.context, query)
         assert isinstance(result, result_type)
         return result
 
 
-async def answer_query(context: Context, query: ListChanges | ReadRecords | ScanRecords) -> object:
+async def run_query(context: Context, query: ListChanges | ReadRecords | ScanRecords) -> object:
     metadata, clock = context.metadata, context.clock
     time_ms = min(clock.now_ms(), clock.machine_ms())  # it must precede the present revision
     journal = await read_journal(metadata.metastore)

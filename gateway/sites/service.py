@@ -106,7 +106,7 @@ class SiteService:
             case messages.ReadData():
                 return await self._read_data(query)
             case _:
-                return await exports.answer_query(self._context, query)
+                return await exports.run_query(self._context, query)
 
     async def _accept(self, site: SiteEntry, sender: SiteState, join: messages.Join) -> bytes:
         context = self._context

@@ -105,7 +105,7 @@ class OffsiteJobs:
         return True
 
     async def _begin_term(self, entry: OffsiteEntry) -> int:
-        """Return a new term, or 0 if there is no work. A standby's follower owns the term's key."""
+        """Return a new term, or 0 if nothing is due. A standby's follower owns the term's key."""
         compares = [key_unchanged_condition(keys.OFFSITE, entry.mod_revision)]
         if entry.record.mode is OffsiteMode.COPYING:
             compares.append(key_absent_condition(keys.READ_ONLY_SITE))

@@ -130,8 +130,8 @@ def data_headers(key: bytes, name: str, record: ObjectRecord) -> dict[str, str]:
         headers["content-type"] = record.content_type
     text = "".join((*headers, *headers.values()))
     is_safe = text.isascii() and text.isprintable() and len(text) <= _HEADERS_SIZE_MAX
-    shown = {k: v for k, v in headers.items() if v and "_" not in k}  # proxies drop the others
-    return {**(shown if is_safe and not name.startswith(DATA) else {}), SLOT_HEADER: slot_of(key)}
+    sent = {k: v for k, v in headers.items() if v and "_" not in k}  # proxies drop the others
+    return {**(sent if is_safe and not name.startswith(DATA) else {}), SLOT_HEADER: slot_of(key)}
 
 
 def derive_copy_keys(cluster_keys: Iterable[bytes]) -> tuple[bytes, ...]:

@@ -112,9 +112,9 @@ class Follower:
             await self.client.call(GetProgress(), StandbyProgress)
             return False
         journal, listed = await read_journal(self.site.metastore), self._listed
-        asked_ms = self._clock.machine_ms()
+        requested_ms = self._clock.machine_ms()
         page = await self._primary.list_changes(listed.position)
-        page = replace(page, time_ms=min(page.time_ms, asked_ms))  # either clock may be ahead
+        page = replace(page, time_ms=min(page.time_ms, requested_ms))  # either may be ahead
         changes, is_restored = (
             page.changes,
             self._saved.incarnation not in (None, journal.incarnation),
