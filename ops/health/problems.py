@@ -125,6 +125,7 @@ class Code(StrEnum):
     REPLICATION_SKIPS_ENCRYPTED = auto()
     REPLICATION_UNVERSIONED = auto()
     REPLICATION_UNENCRYPTED = auto()
+    REPLICATION_DROPS_CHANGES = auto()
     REPLICATION_COPYING = auto()
     LDAP_UNAVAILABLE = auto()
     LDAP_USERS_UNVERIFIED = auto()
@@ -326,6 +327,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.REPLICATION_SKIPS_ENCRYPTED: _REPLICATION_GAP,
     Code.REPLICATION_UNVERSIONED: _REPLICATION_GAP,
     Code.REPLICATION_UNENCRYPTED: ProblemKind(_INFO, _NONE, "replication", "replication.md"),
+    Code.REPLICATION_DROPS_CHANGES: ProblemKind(_INFO, _NONE, "replication", "replication.md"),
     Code.REPLICATION_COPYING: ProblemKind(_INFO, _NONE, "replication", "replication.md"),
     Code.LDAP_UNAVAILABLE: _LDAP_FAULT,
     Code.LDAP_USERS_UNVERIFIED: _LDAP_FAULT,

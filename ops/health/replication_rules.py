@@ -54,5 +54,7 @@ def _codes_and_counts(one: ReplicationCounts) -> Iterator[tuple[Code, int]]:
         yield Code.REPLICATION_INCOMPLETE, 0
     if one.lacks_versioning:
         yield Code.REPLICATION_UNVERSIONED, 0
+    if one.dropped_changes:
+        yield Code.REPLICATION_DROPS_CHANGES, one.dropped_changes
     if one.stores_plaintext:
         yield Code.REPLICATION_UNENCRYPTED, 0

@@ -294,6 +294,7 @@ class ReplicationCounts(msgspec.Struct):
     lacks_objects: bool = False
     lacks_versioning: bool = False
     stores_plaintext: bool = False
+    dropped_changes: int = 0
 
 
 class ReplicationJobStatus(JobRateStatus):

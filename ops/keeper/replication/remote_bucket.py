@@ -51,6 +51,8 @@ class LearnedTraits(msgspec.Struct):
     has_checked_encryption: bool = False
     sse_rejected_until: float = 0.0
     """The monotonic time before which SSE-S3 is not requested again."""
+    dropped_changes: int = 0
+    """How often a change to a version's tags or locks could not be applied there."""
     stores_plaintext: bool = False
     """Whether the last object that is encrypted at rest here was stored without encryption."""
 

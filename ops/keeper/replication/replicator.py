@@ -216,7 +216,9 @@ class Replicator:
             if queue in self._oldest_ms:
                 rows[names].lag_seconds = max(now_ms - self._oldest_ms[queue], 0) // 1000
             if queue in self._traits:
-                rows[names].stores_plaintext = self._traits[queue][1].stores_plaintext
+                _, traits = self._traits[queue]
+                rows[names].stores_plaintext = traits.stores_plaintext
+                rows[names].dropped_changes = traits.dropped_changes
         return ReplicationJobStatus(replicated=list(rows.values()))
 
     async def work(self) -> bool:

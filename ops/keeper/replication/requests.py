@@ -109,13 +109,25 @@ def missing_attributes(
     missing = {Attribute.TAGS} if record.tags else set()
     if record.legal_hold and remote_headers.get(LEGAL_HOLD_HEADER) != format_legal_hold(hold=True):
         missing.add(Attribute.LEGAL_HOLD)
-    until_ms = parse_iso8601(remote_headers.get(RETAIN_UNTIL_HEADER, ""))
-    theirs = None if until_ms is None else (remote_headers.get(LOCK_MODE_HEADER, ""), until_ms)
+    theirs = _remote_retention(remote_headers)
     if record.retention not in (None, theirs) and may_change_retention(
         theirs, record.retention, now_ms=now_ms, bypass=False
     ):
         missing.add(Attribute.RETENTION)
     return missing
+
+
+def equal_locks(record: ObjectRecord, remote_headers: Mapping[str, str]) -> set[Attribute]:
+    is_held = remote_headers.get(LEGAL_HOLD_HEADER) == format_legal_hold(hold=True)
+    equal = {Attribute.LEGAL_HOLD} if record.legal_hold == is_held else set()
+    if record.retention == _remote_retention(remote_headers):
+        equal.add(Attribute.RETENTION)
+    return equal
+
+
+def _remote_retention(headers: Mapping[str, str]) -> tuple[str, int] | None:
+    until_ms = parse_iso8601(headers.get(RETAIN_UNTIL_HEADER, ""))
+    return None if until_ms is None else (headers.get(LOCK_MODE_HEADER, ""), until_ms)
 
 
 def is_encrypted_at_rest(record: ObjectRecord) -> bool:

@@ -1,6 +1,7 @@
 """Copies one version or delete marker to a bucket of a remote store."""
 
 import contextlib
+import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from functools import partial
 from http import HTTPStatus
@@ -50,6 +51,8 @@ _PART_RETRY_DELAYS_SECONDS: Final = (1.0, 4.0, 16.0)
 """The delays before each retry of a part, so that one failure does not restart the upload."""
 _SSE_RETRY_SECONDS: Final = 900.0
 OnUploadStarted = Callable[[str], Awaitable[None]]
+
+log = logging.getLogger("ostraka.keeper.replication")
 
 
 class ReplicaSender:
@@ -179,7 +182,10 @@ class ReplicaSender:
         that the remote version may lack. Raises the same errors as `send`.
         """
         record, now_ms = self._record_to_replicate(version), self._context.clock.machine_ms()
-        for version_id, found in await self._find_copies(version, is_current=is_current):
+        copies = await self._find_copies(version, is_current=is_current)
+        if not copies:
+            self._report_dropped(version, attributes)
+        for version_id, found in copies:
             bypass = may_end_retention and requests.needs_governance_bypass(
                 found.headers, record.retention, now_ms
             )
@@ -187,6 +193,9 @@ class ReplicaSender:
             wanted = attributes | missing if adds_missing else attributes
             if not is_current and not await self.remote.preserves_version_ids():
                 wanted = (wanted & missing) - {Attribute.TAGS}
+                self._report_dropped(
+                    version, attributes - wanted - requests.equal_locks(record, found.headers)
+                )
             try:
                 # The legal hold sorts first, so that no rejected attribute keeps it back.
                 for each in sorted(wanted):
@@ -195,6 +204,18 @@ class ReplicaSender:
                 # A HEAD response has no body, so only this error shows that the version was deleted.
                 if found.status < 300 or rejection.code not in _DELETED_ERROR_CODES:
                     raise
+
+    def _report_dropped(self, version: ObjectEntry, attributes: Set[Attribute]) -> None:
+        """Such a version does not fail: no retry would succeed, and it could then never expire."""
+        if attributes:
+            self.remote.traits.dropped_changes += 1
+            log.warning(
+                "a change to the %s of version %s of %r cannot be replicated to the bucket %s",
+                " and ".join(sorted(attributes)),
+                format_version_id(version.record.version_id),
+                version.key,
+                self._bucket,
+            )
 
     async def _find_copies(
         self, version: ObjectEntry, *, is_current: bool

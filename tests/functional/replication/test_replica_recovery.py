@@ -320,7 +320,9 @@ def test_promoted_version_is_sent_if_the_first_copy_left_it_out(s3: Any) -> None
 
 
 @needs_minio
-def test_legal_hold_reaches_the_same_version_in_minio(s3: Any, far: Any) -> None:
+def test_legal_hold_reaches_the_same_version_in_minio(
+    store: StoreProcess, s3: Any, far: Any
+) -> None:
     names = {"Bucket": "held", "Key": "k"}
 
     def set_hold(version: str, status: str) -> list[str]:
@@ -343,6 +345,10 @@ def test_legal_hold_reaches_the_same_version_in_minio(s3: Any, far: Any) -> None
     old, new = (s3.put_object(**names, Body=body)["VersionId"] for body in (b"old", b"new"))
     await_completed(s3, "held")
     far.put_object_legal_hold(**names, LegalHold={"Status": "ON"})
+    assert set_hold(old, "ON") == ["ON", "ON"]
+    assert "replication_drops_changes" not in problems(store, "held")
+    assert set_hold(old, "OFF") == ["ON", "ON"]
+    eventually(lambda: "replication_drops_changes" in problems(store, "held"), SECONDS)
     assert set_hold(old, "ON") == ["ON", "ON"]
     s3.delete_object(**names, VersionId=new)
     assert set_hold(old, "OFF") == ["ON", "OFF"]
