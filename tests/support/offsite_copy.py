@@ -9,6 +9,7 @@ from typing import Any
 
 from tests.support.distant_link import DistantLink
 from tests.support.minio_process import MinioProcess
+from tests.support.seaweedfs_process import SeaweedfsProcess
 from tests.support.site_pair import WAIT_SECONDS, site_store
 from tests.support.store_process import StoreProcess
 
@@ -43,7 +44,10 @@ class OffsiteCopy:
     """A bucket behind a link. `access` has the arguments that name it."""
 
     def __init__(
-        self, directory: Path, provider: MinioProcess | StoreProcess, delay: float = 0.0
+        self,
+        directory: Path,
+        provider: MinioProcess | SeaweedfsProcess | StoreProcess,
+        delay: float = 0.0,
     ) -> None:
         self.directory, self.bucket = directory, f"copy-{secrets.token_hex(4)}"
         self.s3, self.link = provider.client(), DistantLink(provider.endpoint, delay)

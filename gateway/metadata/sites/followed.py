@@ -73,5 +73,9 @@ def is_same_version(one: ObjectRecord, other: ObjectRecord) -> bool:
     return portable_version(one) == portable_version(other)
 
 
+def has_same_data(one: ObjectRecord, other: ObjectRecord) -> bool:
+    return is_same_version(with_attributes_of(one, other), other)
+
+
 def with_attributes_of(record: ObjectRecord, source: ObjectRecord) -> ObjectRecord:
     return replace(record, **{name: getattr(source, name) for name in _ATTRIBUTES})

@@ -1,6 +1,5 @@
 """Keeps the copy in rounds: lists what may differ, copies it, and publishes how far it has come."""
 
-import asyncio
 import logging
 import math
 from collections.abc import Iterable
@@ -17,12 +16,12 @@ from gateway.metadata.sites.offsite import OffsiteEntry, OffsiteProgress
 from gateway.metadata.sites.records import Checkpoint, Comparison, ComparisonRequest, Position
 from gateway.metadata.transactions.space_reserve import USE_RESERVE
 from gateway.sites.exports import LocalClient
-from ops.keeper.offsite.layout import CopyDamaged, CopyState, state_name
+from ops.keeper.offsite.layout import CopyState, state_name
 from ops.keeper.offsite.objects import ObjectMirror
-from ops.keeper.offsite.provider import Provider, ProviderRefused
+from ops.keeper.offsite.provider import Provider
 from ops.keeper.offsite.scan import SCAN_START, Scanner
 from ops.keeper.offsite.settings import SettingsMirror
-from ops.keeper.offsite.states import read_state
+from ops.keeper.offsite.state_guard import CopyLost, StateGuard
 from ops.keeper.sites.backlog import Backlog, DelayedTime, Work, work_key
 from ops.keeper.sites.copy_tasks import ERROR_LENGTH_MAX, SCAN_TASKS_MAX, CopyTasks
 from ops.keeper.sites.follower import BACKLOG_RECORDS_MAX
@@ -40,13 +39,8 @@ RECHECK_SECONDS = 3600.0
 """The interval after faults, whose cause may have outlasted the comparison."""
 _HAND_OVER_INTERVALS: Final = 3
 COMPARISON_PAGE_SECONDS = 5.0
-_OTHER_WRITER: Final = "another store has taken the copy over, or its state is damaged"
 
 log = logging.getLogger("ostraka.offsite")
-
-
-class _CopyLost(SiteError):
-    """The bucket is no longer what this store has made it, so no earlier progress counts."""
 
 
 class Mirror:
@@ -71,16 +65,16 @@ class Mirror:
         self._tasks = CopyTasks(site, self._backlog, self._objects.run)
         self._listed_time = DelayedTime(self._listed.time_ms)
         self._complete_time = DelayedTime(self._saved.complete_ms)
-        self._state = CopyState(
+        state = CopyState(
             cluster_id=entry.record.cluster_id,
             region=entry.record.store_region,
             sequence=self._saved.sequence,
             copy_keys=(),
         )
-        self._checked_at = self._published_at = self._scanned_at = self._failed_at = -math.inf
+        self._guard = StateGuard(self._control, self._settings, self._clock, state, PUBLISH_SECONDS)
+        self._published_at = self._scanned_at = self._failed_at = -math.inf
         self._must_load_settings = self._must_publish = True
-        self._check_error: SiteError | None = None
-        self._checking, self._began_at = asyncio.Lock(), self._clock.monotonic()
+        self._began_at = self._clock.monotonic()
 
     async def close(self) -> None:
         await self._tasks.close()
@@ -94,7 +88,7 @@ class Mirror:
         try:
             return await self._run_round()
         except SiteError as error:
-            if isinstance(error, _CopyLost):
+            if isinstance(error, CopyLost):
                 await self._start_resync(Position(), complete_ms=0, faults=1)
             self._failed_at, self._must_publish = self._clock.monotonic(), True
             await self._save(replace(self._saved, error=str(error)[:ERROR_LENGTH_MAX]))
@@ -103,7 +97,7 @@ class Mirror:
     async def _run_round(self) -> bool:
         if self._must_load_settings:
             await self._check_state()
-            self._different += await self._settings.load(self._state.settings)
+            self._different += await self._settings.load(self._guard.state.settings)
             self._must_load_settings = False
         has_more = await self._list_work()
         if self.has_ended:
@@ -233,56 +227,32 @@ class Mirror:
             raise SiteError("this keeper no longer writes the copy")
 
     async def _check_state(self) -> None:
-        """Raise _CopyLost unless the bucket has this store's last state, as checked recently."""
-        async with self._checking:
-            if self._seconds_since(self._checked_at) >= PUBLISH_SECONDS:
-                try:
-                    await self._read_state()
-                    self._check_error = None
-                except SiteError as error:
-                    self._check_error = error
-                self._checked_at = self._clock.monotonic()
-        if self._check_error is not None:
-            raise self._check_error.with_traceback(None)
-
-    async def _read_state(self) -> None:
-        published = self._saved.sequence
-        try:
-            found = await read_state(self._control)
-        except CopyDamaged as error:
-            raise _CopyLost(_OTHER_WRITER) from error
-        except ProviderRefused as error:
-            raise _CopyLost(str(error)) if error.code == "NoSuchBucket" else error from None
-        if found is not None and found.cluster_id != self._state.cluster_id:
-            raise _CopyLost(_OTHER_WRITER)
-        # A program that empties the bucket misses the states that are written in the meantime.
-        is_outdated = (found.sequence if found else 0) < published
-        if is_outdated or not await self._settings.is_sample_intact(published):
-            raise _CopyLost("the bucket has lost its contents, which are being copied again")
-        if found is not None and found.sequence >= self._state.sequence:
-            self._state = found
+        await self._guard.check(self._saved.sequence)
 
     async def _publish(self) -> None:
         """Write the state to the provider, and only then report it here."""
         await self._check_state()
+        reached, self._tasks.has_news = self._backlog.advance(), False
+        self._settings.drop_deleted_buckets(reached.position.revision)
         settings = await self._settings.upload()
-        self._tasks.has_news, counted = False, self._different
-        progress, services = self._describe_progress(), self.site.context.encryption
-        self._state = state = replace(
-            self._state,
+        counted = self._different
+        progress, services = self._describe_progress(reached), self.site.context.encryption
+        self._guard.state = state = replace(
+            self._guard.state,
             sequence=progress.sequence,
             copy_keys=self._control.cipher.keys,
             complete_ms=progress.complete_ms,
             settings=settings,
-            encrypts_at_rest=self._state.encrypts_at_rest or bool(services and services.at_rest),
+            encrypts_at_rest=self._guard.state.encrypts_at_rest
+            or bool(services and services.at_rest),
         )
         await self._control.write_record(state_name(state.sequence), state)
         await self._save(progress)
         self._different -= counted - progress.different
         self._must_publish, self._published_at = False, self._clock.monotonic()
 
-    def _describe_progress(self) -> OffsiteProgress:
-        reached, saved = self._backlog.advance(), self._saved
+    def _describe_progress(self, reached: Checkpoint) -> OffsiteProgress:
+        saved = self._saved
         failed = [
             *self._settings.errors.values(),
             *(w.error for w in self._backlog if w.has_failed),
@@ -290,7 +260,7 @@ class Mirror:
         progress = replace(
             saved,
             checkpoint=reached,
-            sequence=self._state.sequence + 1,
+            sequence=self._guard.state.sequence + 1,
             different=self._different,
             copied=self._objects.copied,
             waiting=len(self._backlog.work),
@@ -305,9 +275,10 @@ class Mirror:
             return replace(progress, complete_ms=0)
         if progress.is_resync or self._settings.errors:
             return progress
-        position, read_ahead = reached.position.revision, self._source.read_ahead
+        position = reached.position.revision
+        awaited = max(self._source.read_ahead, self._settings.awaited_revision)
         return replace(
-            progress, complete_ms=self._complete_time.update(position, read_ahead, reached.time_ms)
+            progress, complete_ms=self._complete_time.update(position, awaited, reached.time_ms)
         )
 
     async def _save(self, progress: OffsiteProgress) -> None:

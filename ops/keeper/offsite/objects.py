@@ -23,7 +23,7 @@ from gateway.kms.vault import CIPHERTEXT_PREFIX
 from gateway.metadata import keys
 from gateway.metadata.errors import SiteError
 from gateway.metadata.records import ObjectRecord, PartRef, decode, encode
-from gateway.metadata.sites.followed import is_same_version, with_attributes_of
+from gateway.metadata.sites.followed import has_same_data, is_same_version, with_attributes_of
 from gateway.operations.objects.encryption import decode_envelope, unwrap_data_key
 from gateway.operations.objects.ranges import stream_range
 from ops.keeper.batches import chunks
@@ -58,10 +58,6 @@ _VERSIONS_PER_STEP: Final = 64
 _SAMPLED_SHARE: Final = 0.001
 _SAMPLED_SIZE_BYTES_MAX: Final = 64 << 20
 _COPIED_SIZE_BYTES_MAX: Final = 5 << 30
-
-
-def _has_same_data(saved: SavedVersion, wanted: ObjectRecord) -> bool:
-    return is_same_version(with_attributes_of(saved.record, wanted), wanted)
 
 
 class ObjectMirror:
@@ -148,14 +144,14 @@ class ObjectMirror:
     ) -> None:
         """Put `new` into the slot that has `old`. Its data may be that of the `current` slot."""
         record, slot = new.record, slot_of(new.key)
-        is_same = old and old.bucket == new.bucket and _has_same_data(old, record)
+        is_same = old and old.bucket == new.bucket and has_same_data(old.record, record)
         kept = old if old and is_same and await self._is_intact(old) else None
         if kept and is_same_version(kept.record, record):
             await self.data.delete(slot, (), kept.data_name)
             self.data.release(slot)
             return
         self._on_difference(work)
-        if kept is None and current and _has_same_data(current, record):
+        if kept is None and current and has_same_data(current.record, record):
             kept = await self._copy_at_provider(current, new)
         if kept is not None:
             new = replace(kept, encoded=encode(with_attributes_of(kept.record, record)))

@@ -28,7 +28,7 @@ from ops.keeper.offsite.layout import (
     SavedVersion,
     is_data_name,
 )
-from ops.keeper.offsite.provider import Provider, version_at
+from ops.keeper.offsite.provider import ListedVersion, Provider, version_at
 from ops.keeper.offsite.restored_data import ProviderData
 from ops.keeper.offsite.settings import read_settings
 from ops.keeper.offsite.states import read_state_at
@@ -97,16 +97,18 @@ class Restore:
     async def _restore_page(self, after: str) -> bool:
         if self.site.are_names_stale:
             await self.site.load_bucket_names()
-        page: dict[str, str | None] = {}
+        page: dict[str, list[ListedVersion]] = {}
         async for versions in self._provider.list_versions(RECORDS, after):
-            page[versions[0].name] = version_at(versions, self._at_ms)
+            page[versions[0].name] = versions
             if len(page) >= RECORDS_PER_STEP:
                 break
-        await gather_all(self._restore(name, version) for name, version in page.items() if version)
+        await gather_all(self._restore(*each) for each in page.items())
         await self._save(replace(self._step, restored_name=max(page, default=after)))
         return bool(page)
 
-    async def _restore(self, name: str, version: str) -> None:
+    async def _restore(self, name: str, versions: list[ListedVersion]) -> None:
+        if not (version := version_at(versions, self._at_ms)):
+            return
         key, saved, is_stored = name.encode(), None, False
         for attempts_left in reversed(range(_ATTEMPTS)):
             try:
@@ -123,10 +125,24 @@ class Restore:
                         "cannot restore %r", text := describe_failure(self.site, key, error)
                     )
                     self._step = replace(self._step, failed=self._step.failed + 1, failure=text)
-        with_data = self._step.records_with_data + bool(saved and saved.data)
+        data_name = saved.data_name if saved else ""
+        has_old_data = bool(data_name and self._saved.complete_ms) and (
+            (is_stored and self._is_old(versions)) or await self._is_old_name(data_name)
+        )
+        with_data = self._step.records_with_data + has_old_data
         self._step = replace(
             self._step, copied=self._step.copied + is_stored, records_with_data=with_data
         )
+
+    def _is_old(self, versions: list[ListedVersion]) -> bool:
+        """Return whether an object predates the copy's time. Newer data may still await its record."""
+        version = version_at(versions, self._at_ms)
+        return bool(version) and version == version_at(versions, self._saved.complete_ms)
+
+    async def _is_old_name(self, name: str) -> bool:
+        async for versions in self._provider.list_versions(name):
+            return versions[0].name == name and self._is_old(versions)
+        return False
 
     async def _require_no_outage(self) -> None:
         if self._outage is None:
@@ -159,9 +175,7 @@ class Restore:
     async def _finish(self) -> None:
         clock, objects = self._clients.clock, 0
         async for versions in self._provider.list_versions(""):
-            # Data that is newer than the copy's time may just not have had its record yet.
-            if is_data_name(versions[0].name) and (version := version_at(versions, self._at_ms)):
-                objects += version == version_at(versions, self._saved.complete_ms)
+            objects += is_data_name(versions[0].name) and self._is_old(versions)
         await (await self._read_settings()).start_histories(clock.now_ns() // 1000)
         await queue_unreplicated_versions(self.site.metastore, clock.now_ms())
         progress = replace(self._step, unrecorded=max(objects - self._step.records_with_data, 0))

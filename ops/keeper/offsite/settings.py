@@ -37,7 +37,10 @@ async def read_settings(provider: Provider, shares: Sequence[StoredData]) -> dic
 
 
 class SettingsMirror:
-    """The saved settings of one revision. A record in `errors` keeps its last readable value."""
+    """The saved settings of one revision. A record in `errors` keeps its last readable value.
+
+    A deleted bucket stays until the objects have caught up, because it may have moved to another.
+    """
 
     def __init__(self, site: LocalSite, provider: Provider) -> None:
         self._site = site
@@ -45,11 +48,29 @@ class SettingsMirror:
         self._shares: list[dict[bytes, bytes]] = [{} for _ in range(_SHARES)]
         self._stored: dict[int, StoredData] = {}
         self._revision = 0
+        self._deleted_buckets: dict[bytes, int] = {}
+        """The revision at which each bucket that is still saved was first found to be deleted."""
         self.errors: dict[bytes, str] = {}
 
     @property
     def has_changed(self) -> bool:
         return len(self._stored) < _SHARES
+
+    @property
+    def awaited_revision(self) -> int:
+        return max(self._deleted_buckets.values(), default=0)
+
+    def drop_deleted_buckets(self, copied_revision: int) -> None:
+        """Drop those whose turn has come, that have lost their owner, or that have a new name."""
+        for key, revision in list(self._deleted_buckets.items()):
+            bucket = decode(BucketRecord, self._share_of(key)[key])
+            owner, name = keys.account(bucket.owner), self._site.bucket_names.get(bucket.bucket_id)
+            is_renamed = name is not None and keys.bucket(name) != key
+            if revision <= copied_revision or is_renamed or owner not in self._share_of(owner):
+                self._store(key, None)
+
+    def _share_of(self, key: bytes) -> dict[bytes, bytes]:
+        return self._shares[crc32(key) % _SHARES]
 
     async def is_sample_intact(self, turn: int) -> bool:
         data = self._stored.get(number := turn % _SHARES)
@@ -69,6 +90,7 @@ class SettingsMirror:
                 if await self._provider.is_current(data):
                     self._stored[number] = data
 
+        self._deleted_buckets.clear()
         self._stored, self._revision, intact = {}, 0, set[int]()
         await gather_all(load_one(*each) for each in enumerate(shares))
         return len(shares) - len(intact)
@@ -87,7 +109,7 @@ class SettingsMirror:
                         [Range(k, revision=revision) for k in some]
                     )
                     for key, result in zip(some, found, strict=True):
-                        self._apply(key, next(iter(result.kvs), None))
+                        self._apply(key, next(iter(result.kvs), None), revision)
                 self._revision = revision
                 return
         self._revision = await self._read_all()
@@ -102,13 +124,13 @@ class SettingsMirror:
                 for kv in page.kvs:
                     if is_setting(kv.key):
                         unseen.discard(kv.key)
-                        self._apply(kv.key, kv)
+                        self._apply(kv.key, kv, revision)
         for key in unseen:
-            self._apply(key, None)
+            self._apply(key, None, revision)
         return revision
 
-    def _apply(self, key: bytes, found: KeyValue | None) -> None:
-        site, number = self._site, crc32(key) % _SHARES
+    def _apply(self, key: bytes, found: KeyValue | None, revision: int) -> None:
+        site, saved = self._site, self._share_of(key).get(key)
         try:
             value = (
                 None
@@ -117,9 +139,17 @@ class SettingsMirror:
             )
         except (RecordError, SecretDecryptionFailed) as error:
             self.errors[key] = describe_failure(site, key, error)
-            value = self._shares[number].get(key)
+            value = saved
         else:
             self.errors.pop(key, None)
+        if saved and value is None and key.startswith(keys.BUCKETS):
+            self._deleted_buckets.setdefault(key, revision)
+        else:
+            self._store(key, value)
+
+    def _store(self, key: bytes, value: bytes | None) -> None:
+        site, number = self._site, crc32(key) % _SHARES
+        self._deleted_buckets.pop(key, None)
         if value != self._shares[number].pop(key, None):
             self._stored.pop(number, None)
         if value is not None:

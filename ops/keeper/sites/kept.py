@@ -16,7 +16,10 @@ from gateway.metadata.content import SingleBlob, with_content
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.identities.policies import pack_policy
 from gateway.metadata.records import BucketRecord, ObjectRecord, Record, encode
-from gateway.metadata.sites.followed import is_same_version, portable_version, with_attributes_of
+from gateway.metadata.sites.followed import (
+    has_same_data,
+    portable_version,
+)
 from gateway.metadata.sites.records import KEPT_BUCKET_ID
 from ops.keeper.sites.data import publish_blob
 from ops.keeper.sites.local import LocalSite
@@ -38,7 +41,7 @@ def breaks_compliance(old: ObjectRecord, new: ObjectRecord | None, now_ms: int) 
     """Return whether a change is one that no primary could have made through S3."""
     if old.retention is None or old.retention[0] != COMPLIANCE:
         return False
-    wanted = new.retention if new and is_same_version(with_attributes_of(old, new), new) else None
+    wanted = new.retention if new and has_same_data(old, new) else None
     return not may_change_retention(
         old.retention, wanted, now_ms=now_ms + _CLOCK_TOLERANCE_MS, bypass=False
     )

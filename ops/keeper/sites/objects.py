@@ -15,7 +15,7 @@ from gateway.metadata.content import Appended, content_of
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import NoSuchBucket, SiteError
 from gateway.metadata.records import ObjectRecord, UnreadableRecord, decode
-from gateway.metadata.sites.followed import is_same_version, with_attributes_of
+from gateway.metadata.sites.followed import has_same_data, is_same_version, with_attributes_of
 from gateway.metadata.sites.records import Divergence
 from ops.keeper.batches import chunks
 from ops.keeper.sites.backlog import Stage, Work
@@ -160,7 +160,7 @@ class ObjectCopier:
             if (
                 old is None
                 or old.record.group in work.lost_groups
-                or not is_same_version(with_attributes_of(old.record, new), new)
+                or not has_same_data(old.record, new)
             ):
                 record = for_this_site(self._context, local.bucket, new, commit_id)
                 # A repair must not build on the data that is lost.
