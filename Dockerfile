@@ -68,7 +68,7 @@ RUN apt-get update -qq && apt-get install -qq -y --no-install-recommends curl \
 RUN ln -s /opt/ostraka/bin/ostraka /usr/bin/minio \
     && ln -s /opt/ostraka/bin/ostraka /usr/bin/docker-entrypoint.sh \
     && chown 0:0 /data && chmod 0775 /data
-COPY ops/image/mc /usr/bin/mc
+COPY ops/packaging/image/mc /usr/bin/mc
 ENV MINIO_VOLUMES=/data
 VOLUME /data
 CMD ["server"]

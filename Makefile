@@ -92,7 +92,7 @@ check: lint
 
 # Every page is read again, because a changed heading can break a link on an unchanged page.
 docs: $(DOCS_READY)
-	@$(DOCS_PYTHON) -m sphinx --quiet --fail-on-warning --fresh-env --conf-dir ops/site \
+	@$(DOCS_PYTHON) -m sphinx --quiet --fail-on-warning --fresh-env --conf-dir ops/generators/site \
 	    --doctree-dir $(VENV)/docs/doctrees . "$${DIR:-./build/docs}"
 	echo "open $${DIR:-./build/docs}/index.html"
 
@@ -105,10 +105,10 @@ bench: $(TEST_READY)
 
 # The package is built with Debian's Python, which also runs it.
 deb:
-	@ops/debian/build.sh "$${DIR:-./dist}"
+	@ops/packaging/debian/build.sh "$${DIR:-./dist}"
 
 dist: $(RUN_READY)
-	@ops/wheels/build.sh $(BIN)/python "$${DIR:-./dist}"
+	@ops/packaging/wheels/build.sh $(BIN)/python "$${DIR:-./dist}"
 
 # This takes hours. After an interruption or a failure, the same command continues.
 release:

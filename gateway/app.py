@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from gateway.authorization import (
+from gateway.access.authorization import (
     ANONYMOUS,
     INITIATOR_ACTIONS,
     PUT_OBJECT,
@@ -24,7 +24,7 @@ from gateway.authorization import (
     check_anonymous_request,
     load_upload_for_authorization,
 )
-from gateway.caller_identity import get_session_token, look_up_identity
+from gateway.access.caller_identity import get_session_token, look_up_identity
 from gateway.context import Context
 from gateway.failures import convert_failure_to_s3_error
 from gateway.http.message import HttpRequest
@@ -32,14 +32,15 @@ from gateway.iam.service import IamService, is_iam_or_sts_request
 from gateway.metadata.errors import NotBucketOwner
 from gateway.metadata.identities.accounts import Identity
 from gateway.metrics import RequestCounts
-from gateway.minio_admin.service import MINIO_BUCKET, MinioAdmin, is_admin_request
-from gateway.minio_health import MinioHealth, is_health_probe
-from gateway.minio_replication import MINIO_REPLICATION_HEADER, translate_request
+from gateway.minio.admin.service import MINIO_BUCKET, MinioAdmin, is_admin_request
+from gateway.minio.health import MinioHealth, is_health_probe
+from gateway.minio.replication import translate_request
 from gateway.operation import Operation, ResourceKind
 from gateway.operations.buckets.cors import PREFLIGHT, cors_response_headers, handle_preflight
 from gateway.operations.history.history_buckets import get_history_handler, read_only_error
 from gateway.operations.history.past_objects import find_source_bucket
 from gateway.operations.keepalive_responses import KeepaliveStream
+from gateway.operations.multipart.source_version import MINIO_REPLICATION_HEADER
 from gateway.router import Router
 from gateway.s3.addressing import parse_address, parse_query, split_path_and_query
 from gateway.s3.authentication import SignatureClaim, parse_unverified_signature
@@ -56,7 +57,7 @@ from gateway.s3.payload import (
 )
 from gateway.s3.signature import STREAMING_UNSIGNED_TRAILER, UNSIGNED_PAYLOAD, VerifiedSignature
 from gateway.s3.unsupported_headers import reject_unsupported_headers
-from gateway.s3_control import (
+from gateway.s3_control.service import (
     control_error_response,
     execute_control_request,
     route_control_request,

@@ -50,7 +50,7 @@ class RouteMatch:
 class Operation:
     """An entry in the registry of S3 operations.
 
-    The pipeline attaches an authorizer (`gateway.authorization`) to the principal unless the caller
+    The pipeline attaches an authorizer (`gateway.access.authorization`) to the principal unless the caller
     is a root on its own bucket. Handlers read buckets and objects through `Context.metadata`, which
     calls the authorizer on what it has read.
     """

@@ -5,8 +5,8 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from gateway.operation import Operation, ResourceKind, RouteMatch
+from gateway.operations.unsupported import UNSUPPORTED
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.unsupported_operations import UNSUPPORTED
 
 _ORDINARY_PARAMETERS: Final = frozenset(
     {

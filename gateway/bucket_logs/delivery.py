@@ -30,7 +30,7 @@ from gateway.operations.objects.service_objects import put_service_object
 from gateway.s3.errors import S3Error
 from gateway.s3.history_names import parse_history_bucket_name
 from gateway.s3.message import ObjectAccessLogRecord
-from gateway.website import WEBSITE_OPERATION_NAME
+from gateway.website.endpoint import WEBSITE_OPERATION_NAME
 from placement.errors import PlacementError
 from placement.ids import BucketId
 

@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping, Sequence
 
-from gateway.authorization import to_policy_caller
-from gateway.condition_keys import RequestConditionKeys
+from gateway.access.authorization import to_policy_caller
+from gateway.access.condition_keys import RequestConditionKeys
 from gateway.domain.identity.iam_tags import tag_values
 from gateway.domain.policy.access_request import AccessRequest
 from gateway.domain.policy.operation_inputs import is_input_of

@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
-from gateway.authorization import ANONYMOUS
-from gateway.caller_identity import get_session_token, look_up_identity
+from gateway.access.authorization import ANONYMOUS
+from gateway.access.caller_identity import get_session_token, look_up_identity
 from gateway.context import Context
 from gateway.domain.identity.iam import IamError, IamErrorCode
 from gateway.failures import convert_failure_to_s3_error

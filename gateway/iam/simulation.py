@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from gateway.authorization import to_policy_caller
+from gateway.access.authorization import to_policy_caller
 from gateway.domain.access import BucketAccessRules, is_permitted
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import GROUP, ROLE, USER, IamError, IamErrorCode

@@ -7,7 +7,7 @@ import re
 from typing import Final
 from urllib.parse import quote
 
-from gateway.authorization import has_minio_policy
+from gateway.access.authorization import has_minio_policy
 from gateway.domain.access import is_allowed_by_identity, may_assume_role
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import ROLE, USER, IamError, IamErrorCode

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple, Protocol
 
-from gateway.authorization import ANONYMOUS, access_denied, object_owner
+from gateway.access.authorization import ANONYMOUS, access_denied, object_owner
 from gateway.context import Context
 from gateway.domain import acl
 from gateway.domain.access import BUCKET_OWNER_ENFORCED, BUCKET_OWNER_PREFERRED

@@ -10,8 +10,8 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from gateway.access.authorization import access_denied
 from gateway.app import Gateway
-from gateway.authorization import access_denied
 from gateway.context import Context
 from gateway.http.message import Application
 from gateway.metrics import RequestCounts

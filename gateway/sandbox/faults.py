@@ -10,7 +10,7 @@ from typing import Annotated, Final
 import msgspec
 
 from gateway.http.message import Application, HttpRequest
-from gateway.minio_admin.service import MINIO_BUCKET
+from gateway.minio.admin.service import MINIO_BUCKET
 from gateway.operation import Operation
 from gateway.router import Router
 from gateway.s3.addressing import parse_address, parse_query, split_path_and_query

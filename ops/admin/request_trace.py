@@ -6,7 +6,7 @@ import msgspec
 
 from gateway.app import HEALTH_OPERATION
 from gateway.http.request_watch import OperationStats, TracedRequest, TraceSample
-from gateway.minio_admin.service import MINIO_ADMIN_OPERATION
+from gateway.minio.admin.service import MINIO_ADMIN_OPERATION
 from ops.monitoring.metrics import DriveCounts
 
 

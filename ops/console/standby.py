@@ -7,7 +7,7 @@ from contextlib import closing
 from typing import Final
 
 from gateway.http_client.client import REQUEST_ERRORS, HttpClient
-from gateway.minio_health import READ_ONLY_SITE_HEADER
+from gateway.minio.health import READ_ONLY_SITE_HEADER
 from ops.console.store import StoreEndpoints
 from placement.runtime.clock import Clock
 

@@ -8,7 +8,7 @@ import msgspec
 from gateway.domain.encryption import CUSTOMER_ALGORITHM_HEADER
 from gateway.domain.storage.write_plan import FULL_COPY_SIZE_BYTES_MAX
 from gateway.domain.tags import OBJECT_TAGS_MAX, TagError, Tags, check_tags
-from gateway.minio_admin.import_items import (
+from gateway.minio.admin.import_items import (
     KMS_CHECK_PATH,
     POLICY_CHECK_PATH,
     SPACE_PATH,

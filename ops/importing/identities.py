@@ -17,15 +17,15 @@ import msgspec
 from gateway.domain.ldap.names import comparable_dn
 from gateway.domain.policy.minio import translation
 from gateway.domain.policy.spelling import describe_misspelled_action
-from gateway.minio_admin.encryption import DecryptionError, decrypt_message
-from gateway.minio_admin.iam_export import (
+from gateway.minio.admin.encryption import DecryptionError, decrypt_message
+from gateway.minio.admin.iam_export import (
     EXPORT_SIZE_BYTES_MAX,
     InvalidExport,
     MinioIdentities,
     ServiceAccountInfo,
     parse_export,
 )
-from gateway.minio_admin.import_items import (
+from gateway.minio.admin.import_items import (
     DEPLOYMENT_PREFIX,
     DIRECTORY_ERROR_CODE,
     IMPORT_PATH,

@@ -9,7 +9,7 @@ from contextlib import closing
 from typing import Final, NamedTuple
 
 from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
-from gateway.minio_admin.encryption import NONCE_SIZE_BYTES, SALT_SIZE_BYTES, encrypt_message
+from gateway.minio.admin.encryption import NONCE_SIZE_BYTES, SALT_SIZE_BYTES, encrypt_message
 from ops.importing.endpoints import Endpoint
 from ops.importing.stores import ADMIN_HEADERS, s3_client_for
 from placement.runtime.clock import SystemRandomness

@@ -25,7 +25,7 @@ from gateway.operations.registry import OPERATIONS
 from gateway.s3.checksums import describe_md5_implementation
 from gateway.sites.service import SITE_COPY_OPERATION
 from gateway.tenants.control import TenantControl
-from gateway.website import WebsiteEndpoint
+from gateway.website.endpoint import WebsiteEndpoint
 from ops.config.process_settings import ProcessSettings
 from ops.processes.append_enabler import AppendEnabler
 from ops.processes.audit import open_audit_log, reopen_on_sighup

@@ -198,14 +198,16 @@ def add_operations() -> None:
         add("S3 operations", operation.name)
     for name in find("gateway.iam.registry:ACTIONS"):
         add("IAM operations", name)
-    if has_module("gateway.minio_admin.service"):
-        for name, table in vars(importlib.import_module("gateway.minio_admin.service")).items():
+    for module in filter(
+        has_module, ("gateway.minio.admin.service", "gateway.minio_admin.service")
+    ):
+        for name, table in vars(importlib.import_module(module)).items():
             for method, path in table if name.endswith("_ROUTES") else ():
                 add("MinIO admin routes", f"{method} {path}")
 
 
 def add_metrics() -> None:
-    module = "ops.reference.metrics"
+    (module,) = filter(has_module, ("ops.generators.reference.metrics", "ops.reference.metrics"))
     for family in find(f"{module}:iter_metric_families", f"{module}:families")():
         labels = [f"label {label}" for label in family.labels]
         # A new label is a requirement, because it splits the series that a query expects.

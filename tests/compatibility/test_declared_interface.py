@@ -81,7 +81,7 @@ RENAMES = [
     ("ops/admin/status.py", "epoch: int", "epoch: str", "response.epoch requires type string"),
     ("gateway/iam/users.py", '"CreateUser"', '"AddUser"', "IAM operations: CreateUser is gone"),
     ("gateway/operations/buckets/ownership.py", '"GetBucketOw', '"GetOw', "S3 operations: GetB"),
-    ("gateway/minio_admin/service.py", '"add-user"', '"new-user"', "PUT add-user is gone"),
+    ("gateway/minio/admin/service.py", '"add-user"', '"new-user"', "PUT add-user is gone"),
     ("ops/health/metrics.py", "remaining_tolerance", "spare", "remaining_tolerance is gone"),
     ("ops/monitoring/metrics.py", '"operation"', '"call"', "requests_total lost label operation"),
     ("ops/alerts/ostraka.yaml", "OstrakaHistoryStalls", "Stall", "OstrakaHistoryStalls is gone"),

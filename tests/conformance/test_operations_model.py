@@ -8,7 +8,7 @@ from botocore.session import get_session
 from gateway.domain.access import EXISTING_OBJECT_ACTIONS
 from gateway.operation import ResourceKind, RouteMatch
 from gateway.operations.registry import OPERATIONS
-from gateway.unsupported_operations import UNSUPPORTED, UnsupportedOperation
+from gateway.operations.unsupported import UNSUPPORTED, UnsupportedOperation
 from tests.support.s3_model import ALIASES, OTHER_ENDPOINT_OPERATIONS
 
 MODEL = get_session().get_service_model("s3")

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from ops.operations_table.table import PAGE_PATH, replace_table
+from ops.generators.operations_table.table import PAGE_PATH, replace_table
 
 
 def test_the_page_of_operations_is_the_registry() -> None:
     text = (Path(__file__).parents[2] / PAGE_PATH).read_text("utf-8")
-    assert text == replace_table(text), "run: python -m ops.operations_table"
+    assert text == replace_table(text), "run: python -m ops.generators.operations_table"

@@ -13,7 +13,7 @@ import pytest
 
 from ops.cli.main import build_cli_parser
 from ops.config.environment import KNOWN_VARIABLES
-from ops.reference.options import commands, describe_environment_variables
+from ops.generators.reference.options import commands, describe_environment_variables
 from tests.support.skips import require_program
 
 ROOT = Path(__file__).parents[2]

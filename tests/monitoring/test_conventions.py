@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from ops.dashboards import pages as dashboards
+from ops.generators.reference import metrics, pages
 from ops.monitoring.metrics import LIFECYCLE_OUTCOMES
-from ops.reference import metrics, pages
 from pytest_ostraka import plugin
 from tests.monitoring.expressions import panel_expressions, rules
 from tests.monitoring.screen import dashboard_names, load_dashboard, panels_of
@@ -44,7 +44,7 @@ def test_labels_are_a_closed_set() -> None:
     ("path", "content", "how"),
     [
         *(
-            (path, content, "ops.reference")
+            (path, content, "ops.generators.reference")
             for path, content in pages.render_reference_pages().items()
         ),
         *(

@@ -265,7 +265,7 @@ def test_panels_agree_with_the_store(scene: Scene) -> None:
 
 
 def test_the_store_shows_no_metric_that_the_reference_lacks(scene: Scene) -> None:
-    from ops.reference.metrics import LABELS, iter_metric_families
+    from ops.generators.reference.metrics import LABELS, iter_metric_families
 
     known = {name for family in iter_metric_families() for name in family.samples}
     seen = {name.partition("{")[0] for name in scene.store.metrics()}

@@ -3,8 +3,8 @@
 import json
 from typing import Any
 
-from gateway.minio_admin.encryption import decrypt_message
-from gateway.minio_admin.import_items import IMPORT_PATH
+from gateway.minio.admin.encryption import decrypt_message
+from gateway.minio.admin.import_items import IMPORT_PATH
 from gateway.s3.signing import SigningCredentials
 from ops.importing.endpoints import Endpoint
 from ops.importing.identities_client import MinioAdminClient

@@ -5,8 +5,8 @@ Source: S3 API Reference, PutBucketLogging.
 
 import msgspec
 
+from gateway.access.delivery_permissions import LOGGING_SERVICE, require_delivery_permission
 from gateway.context import Context
-from gateway.delivery_permissions import LOGGING_SERVICE, require_delivery_permission
 from gateway.domain.bucket_logging import LoggingTarget
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import NoSuchBucket

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 
-from gateway.authorization import access_denied, get_authorizer, require_bucketless_action
+from gateway.access.authorization import access_denied, get_authorizer, require_bucketless_action
 from gateway.context import Context
 from gateway.domain.access import BUCKET_OWNER_ENFORCED, OWNERSHIPS
 from gateway.domain.replication import DESTINATION_HEADER, REPLICA_HEADER, format_destination_header

@@ -1,6 +1,6 @@
 """Analytics, metrics and Intelligent-Tiering configurations, which are always empty.
 
-Writes are not supported (`gateway.unsupported_operations`). Source: S3 API Reference,
+Writes are not supported (`gateway.operations.unsupported`). Source: S3 API Reference,
 ListBucketMetricsConfigurations and related operations.
 """
 

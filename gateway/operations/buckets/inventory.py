@@ -7,8 +7,8 @@ from typing import Final
 
 import msgspec
 
+from gateway.access.delivery_permissions import INVENTORY_SERVICE, require_delivery_permission
 from gateway.context import Context
-from gateway.delivery_permissions import INVENTORY_SERVICE, require_delivery_permission
 from gateway.domain.bucket_inventory import (
     OPTIONAL_FIELDS,
     InventoryRule,

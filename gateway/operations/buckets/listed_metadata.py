@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 from urllib.parse import quote, urlencode
 
-from gateway.authorization import get_authorizer
+from gateway.access.authorization import get_authorizer
 from gateway.domain.encryption import CUSTOMER_ALGORITHM_HEADER
 from gateway.domain.imports import public_version_id
 from gateway.domain.version_listing import VersionItem

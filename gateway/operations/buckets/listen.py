@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import parse_qsl, quote_plus
 
-from gateway.authorization import refresh_principal, require_bucketless_action
-from gateway.caller_identity import get_session_token, look_up_identity
+from gateway.access.authorization import refresh_principal, require_bucketless_action
+from gateway.access.caller_identity import get_session_token, look_up_identity
 from gateway.context import Context
 from gateway.domain.notifications import MINIO_EVENTS
 from gateway.domain.versions import format_version_id

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from time import gmtime, strftime
 from urllib.parse import quote
 
-from gateway.authorization import ANONYMOUS_ACCOUNT_ID
+from gateway.access.authorization import ANONYMOUS_ACCOUNT_ID
 from gateway.context import Context
 from gateway.domain.listing import (
     KEYS_MAX,

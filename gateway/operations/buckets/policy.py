@@ -2,7 +2,7 @@
 
 import msgspec
 
-from gateway.authorization import access_denied
+from gateway.access.authorization import access_denied
 from gateway.context import Context
 from gateway.domain import acl
 from gateway.domain.access import BUCKET_OWNER_ENFORCED

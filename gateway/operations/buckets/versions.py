@@ -2,7 +2,7 @@
 
 import msgspec
 
-from gateway.authorization import access_denied, is_action_allowed
+from gateway.access.authorization import access_denied, is_action_allowed
 from gateway.context import Context
 from gateway.domain.imports import (
     CHECK_DATA_HEADER,

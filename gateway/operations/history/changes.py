@@ -4,8 +4,8 @@ from typing import Final
 
 import msgspec
 
-from gateway.authorization import HistoryBucketEntry, refresh_principal
-from gateway.caller_identity import get_session_token, look_up_identity
+from gateway.access.authorization import HistoryBucketEntry, refresh_principal
+from gateway.access.caller_identity import get_session_token, look_up_identity
 from gateway.context import Context
 from gateway.domain.policy.history_actions import READ_BUCKET_CHANGES
 from gateway.metadata.bucket_history.change_feed import (

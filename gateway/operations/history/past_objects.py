@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from gateway.authorization import HistoryBucketEntry
+from gateway.access.authorization import HistoryBucketEntry
 from gateway.context import Context
 from gateway.metadata import keys
 from gateway.metadata.bucket_history.last_records import find_latest_metadata

@@ -43,7 +43,6 @@ from gateway.metadata.multipart.uploads import COMPLETING, DONE, PartEntry, Uplo
 from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord, PartRef, UploadRecord, encode
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.minio_replication import with_source_version
 from gateway.operation import Operation, ResourceKind, RouteMatch, build_event_cause
 from gateway.operations.multipart.parts import (
     UploadTarget,
@@ -53,6 +52,7 @@ from gateway.operations.multipart.parts import (
     upload_checksum_algorithm,
     upload_checksum_type,
 )
+from gateway.operations.multipart.source_version import with_source_version
 from gateway.operations.objects.encryption import (
     RequestedEncryption,
     check_completion_customer_key,

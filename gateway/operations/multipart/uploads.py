@@ -1,12 +1,11 @@
 """CreateMultipartUpload, UploadPart and AbortMultipartUpload."""
 
-from gateway.condition_keys import upload_condition_headers
+from gateway.access.condition_keys import upload_condition_headers
 from gateway.context import Context
 from gateway.domain.multipart import PART_SIZE_BYTES_MAX
 from gateway.metadata.errors import TooMuchContention
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.records import UploadRecord
-from gateway.minio_replication import parse_source_version_uuid
 from gateway.operation import (
     Operation,
     ResourceKind,
@@ -29,6 +28,7 @@ from gateway.operations.multipart.parts import (
     upload_checksum_algorithm,
     upload_checksum_type,
 )
+from gateway.operations.multipart.source_version import parse_source_version_uuid
 from gateway.operations.objects.encryption import (
     encryption_headers,
     has_md5_etag,

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from gateway.authorization import get_authorizer
+from gateway.access.authorization import get_authorizer
 from gateway.blobs.content.manifest import client_visible_parts
 from gateway.context import Context
 from gateway.domain.versions import format_version_id

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from gateway.authorization import access_denied, get_authorizer
+from gateway.access.authorization import access_denied, get_authorizer
 from gateway.blobs.content.manifest import body_blobs
 from gateway.blobs.errors import BlobDamaged
 from gateway.context import Context

@@ -6,7 +6,7 @@ from itertools import groupby
 
 import msgspec
 
-from gateway.authorization import get_authorizer, is_action_allowed
+from gateway.access.authorization import get_authorizer, is_action_allowed
 from gateway.context import Context
 from gateway.domain.conditions import DeleteConditions
 from gateway.domain.imports import IMPORT_HEADER

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from gateway.authorization import is_action_allowed
+from gateway.access.authorization import is_action_allowed
 from gateway.context import Context
 from gateway.domain.object_lock import PERIOD_MAX, may_change_retention
 from gateway.domain.replication import Attribute

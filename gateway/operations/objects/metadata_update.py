@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from gateway.authorization import access_denied, is_action_allowed
+from gateway.access.authorization import access_denied, is_action_allowed
 from gateway.context import Context
 from gateway.domain.notifications import EventCause
 from gateway.domain.replication import (

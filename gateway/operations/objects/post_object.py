@@ -5,9 +5,14 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 from urllib.parse import quote, urlencode, urlsplit
 
-from gateway.authorization import ANONYMOUS, EXPECTED_OWNER_HEADER, PUT_OBJECT, attach_authorizer
+from gateway.access.authorization import (
+    ANONYMOUS,
+    EXPECTED_OWNER_HEADER,
+    PUT_OBJECT,
+    attach_authorizer,
+)
+from gateway.access.caller_identity import look_up_identity
 from gateway.blobs.content.body_staging import stage_body
-from gateway.caller_identity import look_up_identity
 from gateway.context import Context
 from gateway.domain.tags import OBJECT_TAGS_MAX, Tags, check_tags
 from gateway.metadata.objects.preconditions import check_write_conditions

@@ -13,7 +13,7 @@ from hashlib import sha256
 from typing import Final
 from urllib.parse import unquote
 
-from gateway.authorization import get_authorizer
+from gateway.access.authorization import get_authorizer
 from gateway.context import Context
 from gateway.domain.conditions import (
     ConditionOutcome,

@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from gateway.authorization import PUT_OBJECT, attach_authorizer, get_authorizer
+from gateway.access.authorization import PUT_OBJECT, attach_authorizer, get_authorizer
 from gateway.context import Context
 from gateway.metadata.record_authorization import check_object_access
 from gateway.operation import Operation, ResourceKind, RouteMatch, get_principal

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from gateway.authorization import access_denied, is_action_allowed
+from gateway.access.authorization import access_denied, is_action_allowed
 from gateway.domain.object_lock import ObjectLock
 from gateway.metadata.entries import BucketEntry
 from gateway.operations.objects.lock_headers import resolve_version_lock

@@ -10,7 +10,7 @@ import pytest
 from lxml import etree
 
 from gateway.iam.registry import ACTIONS
-from gateway.minio_admin.import_items import IMPORT_PATH
+from gateway.minio.admin.import_items import IMPORT_PATH
 from ops.admin.api.app import ROUTERS
 from ops.admin.api.observers import OBSERVER_IAM_ACTIONS, OBSERVER_ROUTES
 from ops.admin.api.routing import SignedRoute

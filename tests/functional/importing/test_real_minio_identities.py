@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from gateway.minio_admin.import_items import IMPORT_PATH
+from gateway.minio.admin.import_items import IMPORT_PATH
 from gateway.s3.headers import format_iso8601
 from gateway.s3.signing import SigningCredentials, authorization_header
 from gateway.s3.sigv4 import format_sigv4_timestamp

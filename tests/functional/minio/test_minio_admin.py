@@ -14,7 +14,7 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from gateway.minio_admin.encryption import decrypt_message, encrypt_message
+from gateway.minio.admin.encryption import decrypt_message, encrypt_message
 from tests.functional.conftest import error_of
 from tests.support.iam_clients import PROPAGATION_SECONDS
 from tests.support.store_process import StoreProcess

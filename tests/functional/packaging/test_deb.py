@@ -59,7 +59,7 @@ def package(tmp_path_factory):
     leftover = clone / f"build/lib.{tag}/ops/deleted_module.py"
     leftover.parent.mkdir(parents=True)
     leftover.touch()
-    subprocess.run([clone / "ops/debian/build.sh", folder], check=True)
+    subprocess.run([clone / "ops/packaging/debian/build.sh", folder], check=True)
     shutil.rmtree(clone)
     (file,) = folder.glob("ostraka_*.deb")
     return file

@@ -111,7 +111,7 @@ def test_a_git_url_serves_with_the_ldap_extra(tmp_path):
 @pytest.fixture(scope="module")
 def dist(tmp_path_factory):
     folder = tmp_path_factory.mktemp("dist")
-    subprocess.run([ROOT / "ops/wheels/build.sh", sys.executable, folder], check=True)
+    subprocess.run([ROOT / "ops/packaging/wheels/build.sh", sys.executable, folder], check=True)
     return folder
 
 

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
+from gateway.access.authorization import RequestAuthorizer
 from gateway.app import Gateway
-from gateway.authorization import RequestAuthorizer
 from gateway.blobs.read.reader import BlobReader
 from gateway.http.message import HttpRequest
 from gateway.metrics import RequestCounts

@@ -13,7 +13,7 @@ from gateway.metrics import RequestCounts
 from gateway.operations.registry import OPERATIONS
 from tests.support.doubles.authorization import send_request, set_bucket_policy
 from tests.support.doubles.multipart_service import service
-from tests.unit.gateway.test_authorization import signed
+from tests.unit.gateway.access.test_authorization import signed
 
 __all__ = ["service"]
 

@@ -5,7 +5,7 @@ import pytest
 from gateway.http.body import NoBody
 from gateway.http.message import HttpRequest
 from gateway.s3.message import S3Response
-from gateway.website import WebsiteEndpoint
+from gateway.website.endpoint import WebsiteEndpoint
 from tests.support.doubles.multipart_service import Service, service
 
 __all__ = ["service"]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-SCRIPTS = Path(__file__).parents[3] / "ops" / "debian"
+SCRIPTS = Path(__file__).parents[3] / "ops" / "packaging" / "debian"
 SYSTEMCTL = """
 case "$*" in
 list-units*) printf '%s.service loaded active running x\\n' ostraka ostraka-up ostraka-other ;;

@@ -5,7 +5,7 @@ Source: S3 User Guide, "Appending data to objects in directory buckets".
 
 from typing import Final
 
-from gateway.authorization import get_authorizer
+from gateway.access.authorization import get_authorizer
 from gateway.context import Context
 from gateway.domain.access import BUCKET_OWNER_ENFORCED
 from gateway.domain.multipart import PART_NUMBER_MAX

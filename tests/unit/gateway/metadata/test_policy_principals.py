@@ -5,7 +5,7 @@ import json
 import msgspec
 import pytest
 
-from gateway.authorization import to_policy_caller
+from gateway.access.authorization import to_policy_caller
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import ROLE, USER
 from gateway.domain.policy.document import Policy, read_policy

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from gateway.minio_admin.iam_export import parse_export
+from gateway.minio.admin.iam_export import parse_export
 from ops.cli.admin.iam import IamOptions
 from ops.cli.admin.main import admin
 from ops.cli.admin.options import AdminOptions

@@ -12,7 +12,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from gateway.minio_admin.encryption import decrypt_message, encrypt_message
+from gateway.minio.admin.encryption import decrypt_message, encrypt_message
 from ops.importing.endpoints import Endpoint
 from ops.importing.entries import Entry, Outcome
 from ops.importing.identities import import_identities, verify_identities

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from gateway.authorization import attach_authorizer
+from gateway.access.authorization import attach_authorizer
 from gateway.domain.identity.iam import USER
 from gateway.metadata.identities import grants
 from gateway.metadata.identities.records import IamRecord

@@ -1,0 +1,1 @@
+"""Identifies the caller of a request, and decides what it may do."""

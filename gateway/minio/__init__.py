@@ -1,0 +1,1 @@
+"""The endpoints and request forms that exist for MinIO's clients and servers."""

@@ -1,0 +1,1 @@
+"""The S3 Control API, which shares the S3 port."""

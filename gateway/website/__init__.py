@@ -1,0 +1,1 @@
+"""The port that serves buckets as static websites."""

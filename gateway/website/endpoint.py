@@ -1,0 +1,218 @@
+"""The website endpoint, which serves buckets as static websites to anonymous readers.
+
+For a host BUCKET.DOMAIN under a configured domain, the bucket is BUCKET. For any other host, the
+bucket name is the host name.
+"""
+
+import html
+import re
+from collections.abc import Sequence
+from http import HTTPStatus
+from typing import Final
+
+from gateway.access.authorization import ANONYMOUS, attach_authorizer
+from gateway.app import NO_BODY
+from gateway.context import Context
+from gateway.domain.website import (
+    MOVED_PERMANENTLY,
+    RoutingRule,
+    Website,
+    build_redirect_url,
+    directory_redirect_location,
+    find_routing_rule,
+    object_key_for_website_path,
+)
+from gateway.failures import convert_failure_to_s3_error
+from gateway.http.message import HttpRequest
+from gateway.metadata.buckets.website import unpack_website
+from gateway.operations.buckets.cors import cors_response_headers
+from gateway.operations.objects.get_object import OPERATIONS
+from gateway.operations.objects.headers import WEBSITE_REDIRECT
+from gateway.s3.addressing import bucket_of_host, parse_address, split_path_and_query
+from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
+from gateway.s3.message import S3Request, S3Response
+from gateway.tenants.throttle import RateLimited
+from placement.runtime.stages import require_task
+
+WEBSITE_OPERATION_NAME: Final = "Website"
+"""The operation label for website requests in logs and metrics."""
+_READ_OPERATIONS: Final = {operation.match.method: operation for operation in OPERATIONS}
+_HOST_PATTERN: Final = re.compile(r"[a-z0-9][a-z0-9._-]{1,253}")
+
+
+class WebsiteEndpoint:
+    """The application that serves the website port of one gateway process."""
+
+    def __init__(self, context: Context, *, domains: Sequence[str]) -> None:
+        self._context = context
+        self._domains = tuple(domain.lower() for domain in domains)
+
+    async def __call__(self, http: HttpRequest) -> S3Response:
+        """Handle a website request, with CORS headers and with errors as HTML pages."""
+        http.operation = WEBSITE_OPERATION_NAME
+        await require_task()
+        try:
+            await self._wait_for_turn(http)
+            response = await self._serve(http)
+        except ClientDisconnected:
+            raise
+        except Exception as error:
+            response = _error_page(http, convert_failure_to_s3_error(http, error))
+        if http.throttle is not None:
+            http.throttle.pace_response(response)
+        if http.bucket and "origin" in http.headers:
+            added = await cors_response_headers(
+                self._context, http.bucket, http.method, http.headers
+            )
+            response.headers = [*response.headers, *added]
+        return response
+
+    async def _wait_for_turn(self, http: HttpRequest) -> None:
+        """Schedule a request as the anonymous tenant's, and prepare for its bucket's rate limit."""
+        tenants = self._context.tenants
+        if tenants is not None:
+            if (turn := tenants.enter(http, None)) is not None:
+                await turn
+            tenants.throttle(http, None)
+
+    async def _serve(self, http: HttpRequest) -> S3Response:
+        if http.method not in _READ_OPERATIONS:
+            raise S3Error(ErrorCode.METHOD_NOT_ALLOWED, headers={"Allow": "GET, HEAD"})
+        host = http.headers.get("host", "")
+        raw_path, _ = split_path_and_query(http.target)
+        bucket = bucket_of_host(host, self._domains) or _host_without_port(host)
+        http.bucket = bucket
+        if _HOST_PATTERN.fullmatch(bucket) is None:
+            raise S3Error(ErrorCode.NO_SUCH_BUCKET, details={"BucketName": bucket})
+        # S3 websites treat "+" in a path literally, whereas the S3 API decodes it as a space.
+        path = raw_path.replace(b"+", b"%2B")
+        key = parse_address(b"/" + bucket.encode() + path, "").key or ""
+        http.key = key
+        entry = await self._context.metadata.buckets.read_unchecked(bucket)
+        website = unpack_website(entry.record.website, bucket)
+        if website is None:
+            raise S3Error(ErrorCode.NO_SUCH_WEBSITE, details={"BucketName": bucket})
+        if website.redirect_all is not None:
+            return _build_redirect_response(http, RoutingRule(redirect=website.redirect_all), key)
+        rule = find_routing_rule(website, key)
+        if rule is not None:
+            return _build_redirect_response(http, rule, key)
+        try:
+            return await self._serve_document(http, object_key_for_website_path(website, key))
+        except ClientDisconnected:
+            raise
+        except Exception as error:
+            s3_error = convert_failure_to_s3_error(http, error)
+            if not 400 <= s3_error.code.status < 500:
+                raise s3_error from error
+            return await self._serve_fallback(http, website, key, s3_error)
+
+    async def _serve_document(self, http: HttpRequest, key: str) -> S3Response:
+        """Serve an object, or its redirect, which takes precedence over ranges and conditions."""
+        redirect = _object_redirect(await self._read(http, "HEAD", key, {}))
+        if redirect is not None:
+            return redirect
+        return await self._read(http, http.method, key, http.headers)
+
+    async def _serve_fallback(
+        self, http: HttpRequest, website: Website, key: str, s3_error: S3Error
+    ) -> S3Response:
+        """Return a redirect or an error page for a document that could not be served."""
+        status = s3_error.code.status
+        missing = s3_error.code in (ErrorCode.NO_SUCH_KEY, ErrorCode.ACCESS_DENIED)
+        if missing and key and not key.endswith("/"):
+            try:
+                await self._read(http, "HEAD", object_key_for_website_path(website, f"{key}/"), {})
+            except RateLimited:
+                raise
+            except Exception as error:
+                convert_failure_to_s3_error(http, error)
+            else:
+                return S3Response(302, [("Location", directory_redirect_location(key))])
+        rule = find_routing_rule(website, key, status)
+        if rule is not None:
+            return _build_redirect_response(http, rule, key)
+        if website.error_key:
+            try:
+                page = await self._read(http, http.method, website.error_key, {})
+            except (ClientDisconnected, RateLimited):
+                raise
+            except Exception as error:
+                convert_failure_to_s3_error(http, error)
+            else:
+                http.error_code = s3_error.code.code
+                redirect = _object_redirect(
+                    page
+                )  # S3 also follows a redirect set on the error document
+                if redirect is not None:
+                    return redirect
+                page.status = status
+                return page
+        return _error_page(http, s3_error)
+
+    async def _read(
+        self, http: HttpRequest, method: str, key: str, headers: dict[str, str]
+    ) -> S3Response:
+        """Read an object from the bucket as an anonymous caller."""
+        request = S3Request(
+            method=method,
+            bucket=http.bucket,
+            key=key,
+            query={},
+            headers={name: text for name, text in headers.items() if _is_forwarded_header(name)},
+            raw_path=http.target,
+            raw_query=b"",
+            body=NO_BODY,
+            request_id=http.request_id,
+            secure=http.secure,
+            remote=http.remote,
+            prefers_stream=http.prefers_stream,
+            throttle=http.throttle,
+        )
+        operation = _READ_OPERATIONS[method]
+        request.principal = attach_authorizer(
+            self._context, request, ANONYMOUS, operation.permission, name=operation.name
+        )
+        try:
+            return await operation.handle(self._context, request)
+        finally:
+            request.principal = None  # break the reference cycle through the authorizer
+
+
+def _object_redirect(response: S3Response) -> S3Response | None:
+    target = dict(response.headers).get(WEBSITE_REDIRECT)
+    return None if target is None else S3Response(MOVED_PERMANENTLY, [("Location", target)])
+
+
+def _is_forwarded_header(name: str) -> bool:
+    """Return whether a website request's header is passed to GetObject. Credentials are not."""
+    return not name.startswith("x-amz-") and name != "authorization"
+
+
+def _host_without_port(host: str) -> str:
+    name, colon, port = host.lower().rpartition(":")
+    return name if colon and (port.isdigit() or not port) else host.lower()
+
+
+def _build_redirect_response(http: HttpRequest, rule: RoutingRule, key: str) -> S3Response:
+    protocol = "https" if http.secure else "http"
+    host = http.headers.get("host", "")
+    location = build_redirect_url(rule, key, protocol=protocol, host=host)
+    return S3Response(rule.redirect.code, [("Location", location)])
+
+
+def _error_page(http: HttpRequest, s3_error: S3Error) -> S3Response:
+    """Render the built-in HTML page for an error."""
+    http.error_code = s3_error.code.code
+    status = s3_error.code.status
+    title = f"{status} {HTTPStatus(status).phrase}"
+    fields = {"Code": s3_error.code.code, "Message": str(s3_error), "RequestId": http.request_id}
+    items = "".join(f"<li>{name}: {html.escape(text)}</li>" for name, text in fields.items())
+    text = (
+        f"<html><head><title>{title}</title></head>"
+        f"<body><h1>{title}</h1><ul>{items}</ul></body></html>\n"
+    ).encode()
+    headers = [("Content-Type", "text/html; charset=utf-8"), *s3_error.headers.items()]
+    if http.method == "HEAD":
+        return S3Response(status, headers, b"", content_length=len(text))
+    return S3Response(status, headers, text)

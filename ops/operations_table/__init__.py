@@ -1,1 +1,0 @@
-"""Generates the reference of S3 operations: `python -m ops.operations_table`."""

@@ -1,0 +1,59 @@
+#!/usr/bin/env bash
+# Usage: build.sh DIR
+# Builds a Debian package for this machine's Python and architecture. Needs python3-venv and dpkg-deb.
+# With gcc and python3-dev, the package also contains the optional hashing module.
+# The package installs into /opt/ostraka, with the versions in requirements/all.txt. It includes the
+# message broker and LDAP clients, because it has no pip with which to add them later.
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+out=$(realpath -m "${1:-dist}")
+mkdir -p "$out"
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+tree=$work/tree
+home=$tree/opt/ostraka
+/usr/bin/python3 -m venv "$home"
+pip=("$home/bin/python" -m pip install --quiet --disable-pip-version-check --no-input --no-compile)
+"${pip[@]}" --require-hashes -r requirements/all.txt
+# setuptools would package whatever an earlier build has left in ./build, such as deleted modules.
+printf '[build]\nbuild_base = %s\n' "$work/build" > "$work/setup.cfg"
+DIST_EXTRA_CONFIG=$work/setup.cfg "${pip[@]}" --no-deps --no-build-isolation .
+"$home/bin/python" -B -m ops.generators.reference.man_page "$work/ostraka.1"
+install -D -m 0644 "$work/ostraka.1" "$tree/usr/share/man/man1/ostraka.1"
+gzip -9n "$tree/usr/share/man/man1/ostraka.1"
+for place in bash:bash-completion/completions/ostraka zsh:zsh/vendor-completions/_ostraka fish:fish/vendor_completions.d/ostraka.fish; do
+    "$home/bin/ostraka" completion "${place%%:*}" | install -D -m 0644 /dev/stdin "$tree/usr/share/${place#*:}"
+done
+"$home/bin/python" -m pip uninstall --quiet --yes --disable-pip-version-check pip
+# Launchers contain the absolute path of their interpreter, so replace the build path with the final one.
+grep -rlIF "$home" "$home" | xargs -r sed -i "s#$home#/opt/ostraka#g"
+find "$home" -name __pycache__ -prune -exec rm -rf {} +
+# The services' user cannot write bytecode, and bytecode that root wrote would outlast the package.
+/usr/bin/python3 -m compileall -q -j 0 --invalidation-mode checked-hash -s "$tree" -p / "$home/lib"
+mkdir -p "$tree/usr/bin"
+ln -s /opt/ostraka/bin/ostraka "$tree/usr/bin/ostraka"
+install -D -m 0644 -t "$tree/lib/systemd/system" ops/docs/systemd/ostraka*
+# The preset keeps the services disabled, even on the first boot of an image that contains this package.
+install -D -m 0644 ops/packaging/debian/ostraka.preset "$tree/lib/systemd/system-preset/50-ostraka.preset"
+install -D -m 0755 -t "$tree/usr/lib/ostraka" ops/packaging/debian/control-services
+"$home/bin/python" -I -B -m ops.runtime.licenses | install -D -m 0644 /dev/stdin "$tree/usr/share/doc/ostraka/copyright"
+
+version=$(sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)
+architecture=$(dpkg --print-architecture)
+read -r this next < <(/usr/bin/python3 -c 'import sys; a, b = sys.version_info[:2]; print(f"{a}.{b} {a}.{b + 1}")')
+mkdir "$tree/DEBIAN"
+cat > "$tree/DEBIAN/control" <<END
+Package: ostraka
+Version: $version
+Architecture: $architecture
+Maintainer: Ostraka <ostraka@localhost>
+Section: net
+Priority: optional
+Depends: python3 (>= $this), python3 (<< $next), passwd
+Installed-Size: $(du -sk "$tree" | cut -f1)
+Description: S3-compatible object store with erasure coding
+ Runs as one command on one machine, or as a cluster over etcd.
+END
+install -m 0755 -t "$tree/DEBIAN" ops/packaging/debian/postinst ops/packaging/debian/prerm ops/packaging/debian/postrm
+chmod -R u=rwX,go=rX "$tree"
+dpkg-deb --root-owner-group -Zxz -z1 --build "$tree" "$out/ostraka_${version}_$architecture.deb"

@@ -1,1 +1,0 @@
-"""Reference pages generated from the code. `python -m ops.reference` writes them to `ops/docs`."""
