@@ -64,6 +64,8 @@ from gateway.s3_control.service import (
 )
 from gateway.sites.channel import SITE_HEADER
 from gateway.sites.service import SiteService, require_writable_site
+from gateway.tenants.control import TenantControl
+from gateway.tenants.throttle import RateLimited
 from placement.runtime.stages import next_stage, require_task
 
 _NANOSECONDS_PER_SECOND = 1_000_000_000
@@ -153,9 +155,7 @@ class Gateway:
 
         operation = self._route(request, http)
         if tenants is not None and tenants.limits:
-            is_form = operation.authenticates_itself
-            request.throttle = tenants.throttle(http, request.principal, is_form=is_form)
-            request.prefers_stream = http.prefers_stream
+            await _admit_caller(tenants, request, http, is_form=operation.authenticates_itself)
         if not operation.is_object_read:
             await require_task()
             if self._context.metadata.site_fence.seems_read_only:
@@ -166,9 +166,7 @@ class Gateway:
         principal = request.principal
         if principal is not None and can_use_owner_fast_path(self._context, request, principal):
             if request.throttle is not None:
-                entry = self._context.metadata.buckets.cached.get(http.bucket)
-                if entry is not None:
-                    request.throttle.admit_to_bucket(entry)
+                await http.throttle.run(partial(self._admit_to_cached_bucket, http))
             try:
                 return await self._execute(operation, request, http, verified)
             except NotBucketOwner:
@@ -181,6 +179,10 @@ class Gateway:
         ):
             return await self._execute_history_read(operation, request, http, name)
         return await self._authorize_and_execute(operation, request, http, verified)
+
+    async def _admit_to_cached_bucket(self, http: HttpRequest) -> None:
+        if (entry := self._context.metadata.buckets.cached.get(http.bucket)) is not None:
+            http.throttle.admit_to_bucket(entry)
 
     def _authenticate(
         self, request: S3Request, http: HttpRequest
@@ -251,7 +253,14 @@ class Gateway:
             elif operation.document_limit_bytes or http.body.size_bytes is None:
                 # Authorize before reading the body.
                 await require_task()
-                await authorize_before_body(self._context, request, principal)
+                check = partial(authorize_before_body, self._context, request, principal)
+                await (http.throttle.run(check) if http.throttle else check())
+            if http.throttle is not None:
+                execute = partial(self._execute, operation, request, http, verified)
+                response: S3Response = await http.throttle.run(
+                    execute, partial(_has_whole_body, request)
+                )
+                return response
             return await self._execute(operation, request, http, verified)
         finally:
             request.principal = None  # break the reference cycle through the authorizer
@@ -274,7 +283,8 @@ class Gateway:
             context, request, request.principal, operation.permission, name=operation.name
         )
         try:
-            return await handle(context, request)
+            read = partial(handle, context, request)
+            return await (request.throttle.run(read) if request.throttle else read())
         finally:
             request.principal = None  # break the reference cycle through the authorizer
 
@@ -312,7 +322,7 @@ class Gateway:
             if (tenants := self._tenants) is not None:
                 if (turn := tenants.enter(http, request.principal)) is not None:
                     await turn
-                request.throttle = tenants.throttle(http, request.principal)
+                await _admit_caller(tenants, request, http)
             execute = partial(self._authorize_and_execute, operation, request, http, verified)
             return await execute_control_request(self._context, request, operation, execute)
         except ClientDisconnected:
@@ -406,6 +416,24 @@ class Gateway:
         counts.first_byte.observe(http.first_byte_seconds)
         counts.received_bytes += http.bytes_in
         counts.sent_bytes += http.bytes_out
+
+
+async def _admit_caller(
+    tenants: TenantControl, request: S3Request, http: HttpRequest, *, is_form: bool = False
+) -> None:
+    try:
+        tenants.throttle(http, request.principal, is_form=is_form)
+    except RateLimited as limited:
+        await http.throttle.wait(limited)
+    request.throttle, request.prefers_stream = http.throttle, http.prefers_stream
+
+
+def _has_whole_body(request: S3Request) -> bool:
+    """Return whether an operation could run again."""
+    body = request.body
+    return (
+        not isinstance(body, Payload) or body.is_unread or len(request.document) == body.size_bytes
+    )
 
 
 async def _attach_body(

@@ -1,6 +1,6 @@
 """S3 requests and responses as values, independent of sockets and frameworks."""
 
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
@@ -98,6 +98,10 @@ class Throttle(Protocol):
 
     def admit_to_bucket(self, entry: Any) -> None:
         """Count an authorized request against its bucket's limit, once. Raises RateLimited."""
+        ...
+
+    async def run(self, attempt: Callable[[], Awaitable[Any]]) -> Any:
+        """Run a step that authorizes the request, and run it again if it has had to wait."""
         ...
 
     def pace_copy(self, source: Any, stream: ResponseStream) -> ResponseStream:
@@ -264,7 +268,7 @@ class S3Request(msgspec.Struct):
     """Whether to stream the response, because slow clients would keep whole bodies in memory."""
     throttle: Throttle | None = None
     """The request's rate limits, or None if none can apply."""
-    on_authenticated: Callable[[Principal], None] | None = None
+    on_authenticated: Callable[[Principal], Awaitable[None]] | None = None
     """Receives the signer of a form upload, who is known only once the form has been read."""
 
     def get_header(self, name: str) -> str | None:

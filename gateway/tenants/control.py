@@ -12,7 +12,7 @@ from gateway.s3.message import Principal
 from gateway.tenants.exchange import DemandExchange
 from gateway.tenants.fairness import UNDISTURBED_REQUESTS_MAX
 from gateway.tenants.pacing import PacedBody
-from gateway.tenants.throttle import CallerLimits, RequestThrottle, find_caller_limits
+from gateway.tenants.throttle import CallerLimits, RateLimited, RequestThrottle, find_caller_limits
 from gateway.tenants.usage import Tenant, Usage, UsageReport, identify_tenant
 from placement.metastore.interface import Metastore
 from placement.rpc.client import RpcClient
@@ -83,7 +83,8 @@ class TenantControl:
         """Apply the caller's limits, and return the request's throttle if any limit may apply.
 
         With `is_form`, the caller is not known yet. Root's ListBuckets is exempt, because root needs
-        it to sign in to the console and lift a limit. Raises RateLimited.
+        it to sign in to the console and lift a limit. Raises RateLimited, which
+        `http.throttle.wait` takes.
         """
         caller = self._callers.get(http.access_key)
         if caller is None or caller.principal is not principal:
@@ -96,14 +97,14 @@ class TenantControl:
         if not http.bucket and principal is not None and principal.is_root:
             return None
         http.throttle = throttle = RequestThrottle(self._limiter, http.tenant, http.connection)
-        throttle.admit_caller(limits)
         if http.body.size_bytes != 0:
             http.body = PacedBody(http.body, throttle)
         if self._limiter.waiting_bodies > STREAM_ABOVE_WAITING_BODIES:
             http.prefers_stream = True
+        throttle.admit_caller(limits)
         return throttle
 
-    def identify_form_caller(self, http: HttpRequest, principal: Principal) -> None:
+    async def identify_form_caller(self, http: HttpRequest, principal: Principal) -> None:
         """Move a form upload from the anonymous tenant to its signer's, and apply those limits.
 
         Raises RateLimited.
@@ -116,7 +117,10 @@ class TenantControl:
         tenant.open_requests += 1
         if http.throttle is not None:
             http.throttle.tenant = tenant
-            http.throttle.admit_caller(caller.limits)
+            try:
+                http.throttle.admit_caller(caller.limits)
+            except RateLimited as limited:
+                await http.throttle.wait(limited)
 
     def take_usage(self) -> UsageReport:
         """Return the usage since the previous call, and forget the tenants that are idle."""

@@ -139,7 +139,7 @@ class RateLimiter:
         def create_for_requests(subject: str, limit: int, rate: float) -> Allowance:
             start_measuring()
             kind = OutsiderAllowance if subject.startswith(OUTSIDERS) else Allowance
-            return kind(limit, rate, clock.monotonic(), announce)
+            return kind(limit, rate, clock, announce)
 
         def create_for_bytes(_subject: str, limit: int, rate: float) -> ByteAllowance:
             start_measuring()

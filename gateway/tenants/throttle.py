@@ -1,8 +1,9 @@
 """Applies the rate limits of a caller and of a bucket to one request."""
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
 from itertools import takewhile
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -15,7 +16,10 @@ from gateway.tenants.demands import OUTSIDERS
 from gateway.tenants.limiter import RateLimiter
 from gateway.tenants.pacing import PacedStream, WholeBodyStream
 from gateway.tenants.usage import Tenant
+from placement.runtime.stages import require_task
 
+WAIT_SECONDS_MAX: Final = 20.0
+"""The longest wait of a request for its turns. It is well below the read timeouts of SDKs."""
 _SUBJECT_NOUNS: Final = {
     "account": "account",
     "user": "user or role",
@@ -23,12 +27,18 @@ _SUBJECT_NOUNS: Final = {
     "bucket": "bucket",
 }
 
+T = TypeVar("T")
+
 
 class RateLimited(Exception):
-    """A request exceeds a rate limit. The client gets SlowDown.
+    """A request exceeds a rate limit. The client gets SlowDown, unless the request can wait.
 
     This is not an S3Error, because operations take an S3Error from an authorizer for a denial.
     """
+
+    def __init__(self, message: str, request_subject: str = "") -> None:
+        super().__init__(message)
+        self.request_subject = request_subject
 
 
 class CallerLimits(msgspec.Struct, frozen=True, gc=False):
@@ -74,6 +84,7 @@ class RequestThrottle:
         "_connection",
         "_has_bucket",
         "_limiter",
+        "_reserved",
         "_waiting_since",
         "tenant",
     )
@@ -88,6 +99,8 @@ class RequestThrottle:
         self._limiter = limiter
         self._caller = NO_LIMITS
         self._has_bucket = False
+        self._reserved: tuple[str, ...] = ()
+        """The limits on requests whose turn this request has waited for."""
         self._byte_subjects: tuple[str, ...] = ()
 
     def admit_caller(self, limits: CallerLimits) -> None:
@@ -123,6 +136,52 @@ class RequestThrottle:
             if record.bytes_per_second:
                 self._byte_subjects += (subject,)
         self._has_bucket = True
+
+    async def run(
+        self, attempt: Callable[[], Awaitable[T]], can_repeat: Callable[[], bool] = lambda: True
+    ) -> T:
+        """Run a step that authorizes the request, and run it again if it has had to wait."""
+        while True:
+            try:
+                return await attempt()
+            except RateLimited as limited:
+                if not can_repeat():
+                    raise
+                await self.wait(limited)
+
+    async def wait(self, limited: RateLimited) -> None:
+        """Wait for a turn at the limit that was reached, and admit the caller again.
+
+        Raises RateLimited if there is no room or the wait is too long, and ClientDisconnected.
+        """
+        try:
+            await require_task()
+            await self._reserve(limited)
+            self.require_waiting_client()
+        except BaseException:
+            self._give_back_requests(self._reserved)
+            self._reserved = ()
+            raise
+        try:
+            self.admit_caller(self._caller)
+        except RateLimited as by_another:
+            await self.wait(by_another)
+
+    async def _reserve(self, limited: RateLimited) -> None:
+        subject, tenant, now = limited.request_subject, self.tenant, self._limiter.monotonic()
+        allowance = self._limiter.requests.in_use.get(subject)
+        if allowance is None or allowance.is_backlogged(tenant.tenant_id):
+            raise limited
+        self._waiting_since = since = self._waiting_since or now
+        allowance.rejected = max(allowance.rejected - 1, 0)
+        try:
+            async with asyncio.timeout(since + WAIT_SECONDS_MAX - now):
+                seconds = await allowance.acquire(tenant.tenant_id, 1, since)
+        except TimeoutError:
+            allowance.rejected += 1
+            raise limited from None
+        tenant.usage.paced_seconds += seconds
+        self._reserved += (subject,)
 
     def pace_copy(self, source: BucketEntry, stream: ResponseStream) -> ResponseStream:
         """Pace the data that a copy reads. It also counts against the limit of its source bucket.
@@ -213,9 +272,9 @@ class RequestThrottle:
 
     def _take_request(self, subject: str) -> None:
         allowance = self._limiter.requests.open(subject)
-        if allowance is None:
+        if allowance is None or subject in self._reserved:
             return
-        if not allowance.take(self._limiter.monotonic()):
+        if allowance.waiting.count or not allowance.take(self._limiter.monotonic()):
             allowance.rejected += 1
             charged = takewhile(subject.__ne__, self._caller.request_subjects)
             raise self._reject(subject, "requests", charged)
@@ -227,12 +286,16 @@ class RequestThrottle:
             allowance.rejected += 1
             raise self._reject(subject, "bytes", self._caller.request_subjects)
 
+    def _give_back_requests(self, subjects: Iterable[str]) -> None:
+        for allowance in filter(None, map(self._limiter.requests.in_use.get, subjects)):
+            allowance.give_back()
+
     def _reject(self, subject: str, unit: str, charged: Iterable[str]) -> RateLimited:
         """Return what the request took from the limits in `charged`, and build its error."""
-        for allowance in filter(None, map(self._limiter.requests.in_use.get, charged)):
-            allowance.give_back()
+        self._give_back_requests(each for each in charged if each not in self._reserved)
         self._byte_subjects = ()
         kind = _SUBJECT_NOUNS[subject.removeprefix(OUTSIDERS).partition("/")[0]]
         return RateLimited(
-            f"The {kind} has reached its limit of {unit} per second. Please reduce your request rate."
+            f"The {kind} has reached its limit of {unit} per second. Please reduce your request rate.",
+            subject if unit == "requests" else "",
         )

@@ -13,7 +13,7 @@ ANONYMOUS_TENANT: Final = "(anonymous)"
 class Usage(msgspec.Struct, array_like=True, gc=False):
     """The requests and bytes of one tenant, or under one rate limit, during some time.
 
-    `requests` includes `rejected_requests`. `paced_seconds` is the time that bodies waited for a
+    `requests` includes `rejected_requests`. `paced_seconds` is the time spent waiting for a
     limit, and `queued_seconds` the time that requests waited for other tenants.
     """
 

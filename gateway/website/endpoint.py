@@ -7,6 +7,7 @@ bucket name is the host name.
 import html
 import re
 from collections.abc import Sequence
+from functools import partial
 from http import HTTPStatus
 from typing import Final
 
@@ -53,7 +54,8 @@ class WebsiteEndpoint:
         await require_task()
         try:
             await self._wait_for_turn(http)
-            response = await self._serve(http)
+            serve = partial(self._serve, http)
+            response = await (http.throttle.run(serve) if http.throttle else serve())
         except ClientDisconnected:
             raise
         except Exception as error:
@@ -99,7 +101,7 @@ class WebsiteEndpoint:
             return _build_redirect_response(http, rule, key)
         try:
             return await self._serve_document(http, object_key_for_website_path(website, key))
-        except ClientDisconnected:
+        except (ClientDisconnected, RateLimited):
             raise
         except Exception as error:
             s3_error = convert_failure_to_s3_error(http, error)

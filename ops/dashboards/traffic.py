@@ -124,8 +124,8 @@ TRAFFIC = store_dashboard(
                 unit="reqps",
             ),
             graph(
-                title="Transfers waiting for bandwidth",
-                description="Average number of bodies that wait for a bandwidth limit.",
+                title="Requests waiting for a limit",
+                description="Average number of requests and bodies that wait for a rate limit.",
                 queries=_rate_by_tenant("paced_seconds"),
             ),
             graph(

@@ -548,7 +548,7 @@ def _tenant_metrics(tenants: Mapping[str, Usage]) -> Iterator[Metric]:
         ("requests", "S3 and website requests of a tenant, including rejected ones."),
         ("body_bytes", "Bytes of a tenant's request and response bodies."),
         ("rejected_requests", "Requests of a tenant that a rate limit rejected with SlowDown."),
-        ("paced_seconds", "Time that a tenant's bodies waited for a bandwidth limit."),
+        ("paced_seconds", "Time that a tenant's requests and bodies waited for a rate limit."),
         ("queued_seconds", "Time that a flooding tenant's requests waited for other tenants."),
     ):
         yield rows.counter(f"ostraka_tenant_{name}", meaning, name)

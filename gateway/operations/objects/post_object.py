@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Final
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -107,7 +108,7 @@ async def _post_object(context: Context, request: S3Request) -> S3Response:
         policy.check({**fields, BUCKET_FIELD: bucket}, now_ms)
         size_range = policy.size_range
         if request.on_authenticated is not None:
-            request.on_authenticated(principal)
+            await request.on_authenticated(principal)
     key = _parse_key(fields)
     request.key = key
     headers, tags = form_fields_to_headers(fields), _parse_tags(fields)
@@ -126,7 +127,8 @@ async def _post_object(context: Context, request: S3Request) -> S3Response:
     minimum, maximum = size_range or (0, OBJECT_SIZE_BYTES_MAX)
     file.bounds = (minimum, min(maximum, OBJECT_SIZE_BYTES_MAX))
 
-    entry, previous = await context.metadata.lookup(bucket, key, principal)
+    look_up = partial(context.metadata.lookup, bucket, key, principal)
+    entry, previous = await (request.throttle.run(look_up) if request.throttle else look_up())
     upload = ObjectWrite(
         entry,
         previous,

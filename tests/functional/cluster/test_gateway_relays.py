@@ -15,11 +15,15 @@ from tests.support.local_cluster import descendants
 from tests.support.postgres_process import PostgresCluster, require_postgres
 from tests.support.signals import suspend
 from tests.support.small_cluster import small_cluster
+from tests.support.store_process import NO_WAITING_FOR_LIMITS
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(300)]
 WORKERS = 2
-WITH_RELAYS = {"placement.metastore.relay.link.WORKERS_WITHOUT_RELAY_MAX": 1}
+WITH_RELAYS = {
+    "placement.metastore.relay.link.WORKERS_WITHOUT_RELAY_MAX": 1,
+    **NO_WAITING_FOR_LIMITS,
+}
 
 
 @pytest.fixture(params=["etcd", "postgresql"])

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.ldap_server import LdapServer, ldap_server
 from tests.support.ldap_store import set_arguments
-from tests.support.store_process import StoreProcess, served
+from tests.support.store_process import NO_WAITING_FOR_LIMITS, StoreProcess, served
 
 
 @pytest.fixture(scope="module")
@@ -25,7 +25,7 @@ def store(
         *("--drives", "1", "--workers", "1", "--console-port", "0"),
         *("--audit-log", str(home / "audit.log"), "--access-log", str(home / "access.log")),
     )
-    with served(home / "store", options) as running:
+    with served(home / "store", options, constants=NO_WAITING_FOR_LIMITS) as running:
         settings = directory.settings | {"sync_interval": "1s"}
         running.admin(*set_arguments(settings, directory.certificate))
         running.client().create_bucket(Bucket="shared")

@@ -29,7 +29,7 @@ from tests.support.iam_clients import (
     trust,
 )
 from tests.support.local_cluster import free_ports
-from tests.support.store_process import StoreProcess, served
+from tests.support.store_process import NO_WAITING_FOR_LIMITS, StoreProcess, served
 from tests.support.waiting import eventually
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -41,7 +41,9 @@ _numbers = count()
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
     """A store with one worker, so that a limit applies to all requests once it applies to one."""
     options = ("--workers", "1", "--website-port", str(free_ports(1)[0]))
-    with served(tmp_path_factory.mktemp("limits") / "data", options) as running:
+    with served(
+        tmp_path_factory.mktemp("limits") / "data", options, constants=NO_WAITING_FOR_LIMITS
+    ) as running:
         yield running
 
 

@@ -42,7 +42,7 @@ def measure_rate(
 
     with ThreadPoolExecutor(2 * len(machines)) as pool:
         statuses = sum(pool.map(repeat, [*machines, *machines]), Counter[int]())
-    assert set(statuses) <= {200, 503}
+    assert set(statuses) == {200}
     print(method, path, len(machines), "machines:", statuses[200] / SECONDS, "per second")
     return statuses[200] / SECONDS
 

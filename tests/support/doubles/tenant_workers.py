@@ -87,18 +87,26 @@ class Workers:
         work: Callable[[RequestThrottle], Awaitable[object]] | None = None,
         *,
         status: int = 200,
+        waits: bool = False,
     ) -> bool:
-        """Pass a request through a worker as the gateway does. Return False if a limit rejects it."""
+        """Pass a request through a worker as the gateway does. Return False if a limit rejects it.
+
+        Unless it `waits`, it is treated as if the queue were full.
+        """
         control = self.controls[worker]
         http = HttpRequest("GET", b"/", {}, NoBody(), False, "", 0.0, "", bucket="bucket")
         http.access_key, http.status = principal.access_key if principal else "", status
         try:
             if (turn := control.enter(http, principal)) is not None:
                 await turn
-            throttle = control.throttle(http, principal, is_form=True)
-            assert throttle is not None
+            try:
+                control.throttle(http, principal, is_form=True)
+            except RateLimited as limited:
+                if not waits:
+                    raise
+                await http.throttle.wait(limited)
             if work is not None:
-                await work(throttle)
+                await http.throttle.run(lambda: work(http.throttle), lambda: waits)
         except RateLimited:
             return False
         finally:
