@@ -34,6 +34,7 @@ from gateway.metadata.identities.accounts import Identity
 from gateway.metrics import RequestCounts
 from gateway.minio.admin.service import MINIO_BUCKET, MinioAdmin, is_admin_request
 from gateway.minio.health import MinioHealth, is_health_probe
+from gateway.minio.key_names import translate_keys
 from gateway.minio.replication import translate_request
 from gateway.operation import Operation, ResourceKind
 from gateway.operations.buckets.cors import PREFLIGHT, cors_response_headers, handle_preflight
@@ -45,6 +46,7 @@ from gateway.router import Router
 from gateway.s3.addressing import parse_address, parse_query, split_path_and_query
 from gateway.s3.authentication import SignatureClaim, parse_unverified_signature
 from gateway.s3.control import is_control_request
+from gateway.s3.dialect import MINIO_DIALECT
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error, invalid_value, render_error
 from gateway.s3.history_names import HISTORY_SUFFIX, HistoryBucketName, parse_history_bucket_name
 from gateway.s3.message import BUCKET_REGION, DecodedBody, S3Request, S3Response
@@ -136,8 +138,7 @@ class Gateway:
                 return await SiteService(self._context)(http)
             if is_iam_or_sts_request(request):
                 return await self._iam_service(request, http)
-        if request.bucket == MINIO_BUCKET and is_admin_request(request):
-            await require_task()
+        if request.bucket == MINIO_BUCKET and await is_admin_request(self._context, request):
             return await self._minio_admin(request, http)
         verified = self._authenticate(request, http)
         if verified is None:
@@ -163,6 +164,9 @@ class Gateway:
         if operation.authenticates_itself:
             return await self._execute_form_upload(operation, request, http, verified)
         reject_unsupported_headers(operation.name, request.headers, request.query, request.key)
+        if request.dialect is MINIO_DIALECT:
+            await translate_keys(self._context, request, operation.name)
+            http.key = request.key or ""
         principal = request.principal
         if principal is not None and can_use_owner_fast_path(self._context, request, principal):
             if request.throttle is not None:
@@ -360,8 +364,10 @@ class Gateway:
 
     def _parse_request(self, http: HttpRequest) -> S3Request:
         raw_path, raw_query = split_path_and_query(http.target)
-        headers = http.headers
-        address = parse_address(raw_path, headers.get("host", ""), self._domains)
+        headers, dialect = http.headers, self._context.dialect
+        address = parse_address(
+            dialect.escape_path(raw_path), headers.get("host", ""), self._domains
+        )
         http.bucket, http.key = address.bucket or "", address.key or ""
         return S3Request(
             method=http.method,
@@ -379,6 +385,7 @@ class Gateway:
             tls_version=http.tls_version,
             host_id=http.host_id,
             prefers_stream=http.prefers_stream,
+            dialect=dialect,
         )
 
     def _error_response(self, http: HttpRequest, error: Exception) -> S3Response:
@@ -454,6 +461,7 @@ async def _attach_body(
             length_required=operation.length_required,
             body_checksums=operation.body_checksums,
         )
+        payload.is_protected |= request.trusts_transport
     if operation.document_limit_bytes and not request.document:
         request.document = await payload.read_document(operation.document_limit_bytes)
 

@@ -12,6 +12,7 @@ from gateway.kms.interface import KeyService
 from gateway.ldap.directory import Directory
 from gateway.metadata.records import BucketRecord
 from gateway.metadata.store import Metadata
+from gateway.s3.dialect import AWS_DIALECT, MINIO_DIALECT, Dialect
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.tenants.control import TenantControl
 from placement.cluster_map import EXTENDED_OBJECTS_FORMAT
@@ -75,6 +76,10 @@ class Context(msgspec.Struct):
     def default_encryption(self) -> str:
         """The encryption for buckets without their own rule: "AES256", or "" for none."""
         return self.metadata.quotas.settings.default_encryption
+
+    @property
+    def dialect(self) -> Dialect:
+        return MINIO_DIALECT if self.metadata.quotas.settings.minio_compatibility else AWS_DIALECT
 
     def may_compress(self, bucket: BucketRecord, *, is_encrypted: bool) -> bool:
         """Return whether new data in a bucket is compressed, provided that it shrinks."""

@@ -635,7 +635,7 @@ def check_anonymous_request(request: S3Request, name: str) -> None:
     if message is not None:
         raise S3Error(ErrorCode.ACCESS_DENIED, message)
     for name in request.query:
-        if name.startswith("response-"):
+        if name.startswith("response-") and not request.dialect.allows_anonymous_response_headers:
             raise S3Error(
                 ErrorCode.INVALID_REQUEST,
                 "Request specific response headers cannot be used for anonymous GET requests.",

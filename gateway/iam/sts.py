@@ -24,7 +24,7 @@ from gateway.iam.condition_keys import build_access_request
 from gateway.iam.responses import ActionResult
 from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import load_trust_policy, pack_policy
-from gateway.metadata.identities.sessions import SESSION_SECONDS_MAX, NewSession
+from gateway.metadata.identities.sessions import LIMITED_ROOT_ID, SESSION_SECONDS_MAX, NewSession
 from gateway.s3.headers import format_iso8601
 from gateway.s3.message import Provenance
 
@@ -218,7 +218,7 @@ async def _get_session_token(call: ActionCall) -> ActionResult:
 
 
 async def _issue_minio_session(call: ActionCall) -> ActionResult:
-    """Issue temporary credentials for the calling user, as AssumeRole does in MinIO.
+    """Issue temporary credentials for the calling user or root, as AssumeRole does in MinIO.
 
     MinIO has no roles, so its clients omit RoleArn or send a placeholder.
     """
@@ -226,18 +226,32 @@ async def _issue_minio_session(call: ActionCall) -> ActionResult:
     access_request = build_access_request(call, ASSUME_ROLE, "*", call.account_id)
     if principal.session is not None or evaluate(principal.policies, access_request).denied:
         raise iam.access_denied_error(principal.arn, ASSUME_ROLE, "*")
-    policy = pack_minio_session_policy(call)
+    follows_user = has_minio_policy(principal)  # other sessions end with their key
+    # MinIO's dialect implies some permissions, which an IAM user must not gain through it.
+    is_iam_user = principal.user and not follows_user
+    policy = pack_session_policy(call) if is_iam_user else pack_minio_session_policy(call)
     seconds = form.number("DurationSeconds", iam.SESSION_SECONDS_MIN, SESSION_SECONDS_MAX)
     session = call.metadata.accounts.sessions.issue(
         principal.account_id,
-        principal.user_id,
+        principal.user_id or (LIMITED_ROOT_ID if policy else ""),
         seconds or _ROLE_SECONDS_DEFAULT,
+        source_key="" if follows_user else principal.access_key,
+        source_digest=b"" if follows_user else principal.secret_digest,
         policy=policy,
         ends_ms=await _caller_key_expiry_ms(call),
         requester=call.principal.requester,
         provenance=_inherit_provenance(call),
     )
     return {"Credentials": credentials_element(session)}
+
+
+async def _asks_for_own_rights(call: ActionCall) -> bool:
+    """Return whether an AssumeRole names no role. By default, no typo may hand out root's rights."""
+    principal, arn = call.principal, call.form.get("RoleArn") or ""
+    is_placeholder = iam.parse_role_arn(arn) is None
+    if call.http_context and call.http_context.context.dialect.ignores_unknown_roles:
+        return is_placeholder or await find_role(call, arn) is None
+    return is_placeholder and has_minio_policy(principal) if principal.user else not arn
 
 
 async def _assume_role(call: ActionCall) -> ActionResult:
@@ -249,11 +263,7 @@ async def _assume_role(call: ActionCall) -> ActionResult:
     )
     if principal.ldap is not None:  # a role's session would outlast the user's removal
         raise IamError(IamErrorCode.ACCESS_DENIED, "LDAP users cannot assume roles.")
-    if (
-        principal.user
-        and has_minio_policy(principal)
-        and iam.parse_role_arn(form.get("RoleArn") or "") is None
-    ):
+    if await _asks_for_own_rights(call):
         return await _issue_minio_session(call)
     arn = form.required("RoleArn", length_max=2048, length_min=20)
     name, policy = session_name(call), pack_session_policy(call)

@@ -82,6 +82,7 @@ class StoreSettings(Record, frozen=True, kw_only=True):
     """Per-account limit on bucket history that is on by default. 0 selects an automatic limit."""
     default_compression: str = ""
     """The `CompressionMode` of buckets without their own, or "" if nobody has chosen one."""
+    minio_compatibility: bool = False
 
 
 class HistoryLimitRecord(Record, frozen=True, kw_only=True):

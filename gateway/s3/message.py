@@ -5,6 +5,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
+from gateway.s3.dialect import AWS_DIALECT, Dialect
 from placement.buffer import Buffer
 
 BUCKET_REGION: Final = "x-amz-bucket-region"
@@ -270,6 +271,12 @@ class S3Request(msgspec.Struct):
     """The request's rate limits, or None if none can apply."""
     on_authenticated: Callable[[Principal], Awaitable[None]] | None = None
     """Receives the signer of a form upload, who is known only once the form has been read."""
+    dialect: Dialect = AWS_DIALECT
+
+    @property
+    def trusts_transport(self) -> bool:
+        """Whether a body without a checksum counts as intact."""
+        return self.secure or self.dialect.locks_unverified_uploads
 
     def get_header(self, name: str) -> str | None:
         """Return a header's value, also looking in a presigned URL's query for x-amz- headers."""

@@ -119,6 +119,10 @@ class Payload:
         self._decoder = decoder
         self._chunks: UnverifiedChunks | None = None
         self._content_sha256 = content_sha256
+        self.is_protected = any(
+            each is not None for each in (content_sha256, content_md5, checksum)
+        )
+        """Whether damage in transit would be detected."""
         self._content_md5 = content_md5
         self._checksum = checksum
         self._scratch: memoryview | None = None
@@ -361,7 +365,7 @@ def make_payload(
     if trailer is not None and not (verified.framed and form in _MODES_WITH_TRAILERS):
         raise S3Error(ErrorCode.MALFORMED_TRAILER)
     skips_sha256 = decoder is not None or form == UNSIGNED_PAYLOAD
-    return Payload(
+    payload = Payload(
         raw,
         size_bytes,
         decoder,
@@ -369,6 +373,8 @@ def make_payload(
         content_md5=declared_md5(headers),
         checksum=checksum,
     )
+    payload.is_protected |= verified.framed and form != STREAMING_UNSIGNED_TRAILER
+    return payload
 
 
 def has_body_headers(headers: Mapping[str, str], verified: VerifiedSignature) -> bool:

@@ -187,7 +187,7 @@ class UnverifiedSigV4Signature(msgspec.Struct, frozen=True):
             if request.raw_query
             else ""
         )
-        path = canonical_path(request.raw_path)
+        path = canonical_path(request.dialect.escape_path(request.raw_path))
         if not reencode:
             sent = request.raw_path.decode("latin-1")
             path = sent if all(map(_is_escaped, sent.split("/"))) else path
@@ -225,7 +225,9 @@ def parse_header(
     if service != SERVICE:
         content_sha256 = UNSIGNED_PAYLOAD
     if content_sha256 is None:
-        raise invalid_request("Missing required header for this request: x-amz-content-sha256")
+        if headers.get("content-length", "0") != "0" or "transfer-encoding" in headers:
+            raise invalid_request("Missing required header for this request: x-amz-content-sha256")
+        content_sha256 = hashlib.sha256().hexdigest()  # curl 7 signs it without sending it
     _check_content_sha256(content_sha256)
     _check_signed_headers(tuple(headers), signed_headers)
     return UnverifiedSigV4Signature(

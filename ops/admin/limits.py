@@ -137,6 +137,7 @@ class SettingsView:
     small_objects_on_ssd_bytes: int | None = None
     """The size up to which new objects go to the SSDs, and above which to hard disks. 0 is off."""
     is_history_max_changes_automatic: bool = False
+    minio_compatibility: bool = False
 
 
 class QuotaService:
@@ -312,4 +313,5 @@ def settings_view(settings: StoreSettings, changes_max: int) -> SettingsView:
         changes_max,
         effective_compression("", settings.default_compression),
         is_history_max_changes_automatic=not settings.history_max_changes,
+        minio_compatibility=settings.minio_compatibility,
     )

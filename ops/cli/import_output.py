@@ -110,6 +110,11 @@ class ImportOutput:
             if space := report.space:
                 needed, free = size_text(space.needed_bytes), size_text(space.free_bytes)
                 print_message(f"Space needed, with parity: {needed}. Space free: {free}.")
+            if report.is_from_minio:
+                print_message(
+                    "Applications may rely on MinIO's handling of leading slashes, plus signs and CORS."
+                    " Before they switch, run: ostraka admin settings set --minio-compatibility"
+                )
             print_message(self._conclusion_text())
 
     def _print_tables(self) -> None:

@@ -92,6 +92,7 @@ class Report:
         self.excluded: list[str] = []
         """The parts of the source that are not compared, mostly because the user left them out."""
         self.space: SpaceEstimate | None = None
+        self.is_from_minio = False
         self._tallies: dict[tuple[Outcome, str], tuple[int, str, str]] = {}
         self._keys_left_behind: set[str] = set()
         self._on_entry = on_entry

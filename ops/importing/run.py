@@ -141,6 +141,7 @@ class _Import:
         if not self._destination.is_ostraka:
             raise ImportFailure(f"{options.destination.url} is not Ostraka. Check --endpoint.")
         await self._unlisted.check_coverage(source)
+        self._report.is_from_minio = source.is_minio
         if source.is_minio:
             self._minio_policy = await read_own_policy(source)
         if options.dry_run:

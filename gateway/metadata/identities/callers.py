@@ -19,6 +19,7 @@ from gateway.metadata.identities.ldap_records import (
 )
 from gateway.metadata.identities.policies import load_identity_policy
 from gateway.metadata.identities.records import IamRecord, SessionRecord, read_records
+from gateway.metadata.identities.sessions import LIMITED_ROOT_ID
 from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode
 from gateway.s3.message import NO_FAST_PATH, LdapCaller, Principal, PrincipalSession, Provenance
 from placement.metastore.interface import Metastore
@@ -134,14 +135,14 @@ async def load_session_principal(
             requester=session.requester or arn,
         )
 
-    if not session.entity_id:
+    policy = load_identity_policy(session.policy) if session.policy else None
+    if session.entity_id in ("", LIMITED_ROOT_ID):
         root = root_principal(account, access_key)
-        return _with_session(root, describe(root.arn, "", None))
+        return _with_session(root, describe(root.arn, "", policy))
     load = _load_ldap_principal if is_ldap_user_id(session.entity_id) else load_entity_principal
     found = await load(metastore, account, access_key, session.entity_id)
     if found is None:
         return None
-    policy = load_identity_policy(session.policy) if session.policy else None
     if found.user:
         follows_minio = found.ldap is None and any(each.is_from_minio for each in found.policies)
         if follows_minio and not await _has_active_key(

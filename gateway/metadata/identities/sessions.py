@@ -21,6 +21,8 @@ from gateway.s3.message import NO_PROVENANCE, Provenance
 TOKEN_LENGTH_MAX = 8192
 SESSION_SECONDS_MAX = 7 * 86_400
 LDAP_SESSION_SECONDS_MAX = 365 * 86_400
+LIMITED_ROOT_ID = "root"
+"""The entity of root's sessions with a policy. Earlier releases, which would ignore it, reject them."""
 _CLOCK_SKEW_SECONDS = 900
 
 

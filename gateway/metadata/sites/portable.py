@@ -40,7 +40,7 @@ class _Kind(NamedTuple):
 _LOCAL_SETTINGS: Final = {
     name: getattr(StoreSettings(), name)
     for name in StoreSettings.__struct_fields__
-    if name not in ("default_encryption", "default_compression")
+    if name not in ("default_encryption", "default_compression", "minio_compatibility")
 }
 _KINDS: Final = {
     keys.ACCOUNTS: _Kind(AccountRecord, {"is_root": False, "retired_keys": ()}),

@@ -18,6 +18,7 @@ from gateway.iam.action import CallHttpContext
 from gateway.iam.provider_keys import ProviderKeys
 from gateway.iam.service import read_signed_body
 from gateway.ldap.errors import DirectoryError
+from gateway.metadata import keys
 from gateway.metadata.errors import TooMuchContention
 from gateway.minio.admin import (
     groups,
@@ -53,6 +54,7 @@ from gateway.s3 import sigv4
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
 from gateway.s3.headers import format_iso8601
 from gateway.s3.message import Principal, S3Request, S3Response
+from placement.runtime.stages import require_task
 
 MINIO_BUCKET: Final = "minio"
 MINIO_ADMIN_OPERATION: Final = "MinioAdmin"
@@ -186,14 +188,20 @@ _ADVICE_BY_UNSUPPORTED_PATH: Final = {
 """Maps the path prefix of an unsupported request to advice on what to do instead."""
 
 
-def is_admin_request(request: S3Request) -> bool:
-    """Return whether this is a MinIO admin request rather than one for a bucket called "minio"."""
-    return (
-        request.bucket == MINIO_BUCKET
-        and _ADMIN_PATH_PATTERN.fullmatch(request.key or "") is not None
-        and _ADMIN_USER_AGENT_PATTERN.match(request.headers.get("user-agent", "")) is not None
-        and "authorization" in request.headers
-    )
+async def is_admin_request(context: Context, request: S3Request) -> bool:
+    """Return whether a request below /minio is for the admin API, and not for a bucket of that name.
+
+    If there is such a bucket, only MinIO's admin clients get the API.
+    """
+    if "authorization" not in request.headers or not _ADMIN_PATH_PATTERN.fullmatch(
+        request.key or ""
+    ):
+        return False
+    await require_task()
+    if _ADMIN_USER_AGENT_PATTERN.match(request.headers.get("user-agent", "")):
+        return True
+    (bucket,) = await context.metadata.metastore.get_many([keys.bucket(MINIO_BUCKET)])
+    return bucket is None and not request.virtual_host
 
 
 def _audit_subject(request: S3Request) -> str:

@@ -32,6 +32,29 @@ PREFLIGHT: Final = "Preflight"
 """The operation label for CORS preflight requests in logs and metrics."""
 _REQUESTED_METHOD: Final = "access-control-request-method"
 _REQUESTED_HEADERS: Final = "access-control-request-headers"
+_EXPOSED_BY_DEFAULT: Final = (
+    "Accept-Ranges",
+    "Content-Disposition",
+    "Content-Encoding",
+    "Content-Range",
+    "Date",
+    "ETag",
+    "*",
+)
+"""Browsers ignore the wildcard for requests with cookies."""
+
+
+def _rules_in_effect(context: Context, entry: BucketEntry, origin: str) -> tuple[CorsRule, ...]:
+    if entry.cors or not context.dialect.allows_any_origin:
+        return entry.cors
+    return (
+        CorsRule(
+            origins=(origin,),
+            methods=tuple(sorted(METHODS)),
+            headers=("*",),
+            expose=_EXPOSED_BY_DEFAULT,
+        ),
+    )
 
 
 async def _put_cors(context: Context, request: S3Request) -> None:
@@ -71,7 +94,7 @@ async def handle_preflight(context: Context, request: S3Request) -> S3Response:
         raise S3Error(
             ErrorCode.ACCESS_FORBIDDEN, "CORSResponse: Bucket not found", details=details
         ) from None
-    if not entry.cors:
+    if not (rules := _rules_in_effect(context, entry, origin)):
         raise S3Error(ErrorCode.ACCESS_FORBIDDEN, details=details)
     if method is None:
         raise S3Error(ErrorCode.BAD_REQUEST, "Invalid Access-Control-Request-Method: null")
@@ -83,7 +106,7 @@ async def handle_preflight(context: Context, request: S3Request) -> S3Response:
                 ErrorCode.BAD_REQUEST,
                 f'Access-Control-Request-Headers "{name}" contains invalid character.',
             )
-    rule = find_cors_rule(entry.cors, origin, method, headers)
+    rule = find_cors_rule(rules, origin, method, headers)
     if rule is None:
         raise S3Error(
             ErrorCode.ACCESS_FORBIDDEN,
@@ -106,13 +129,13 @@ async def cors_response_headers(
         entry = await context.metadata.buckets.get_cached_or_read(bucket)
     except (MetadataError, PlacementError):
         return []
-    if not entry.cors:
+    if not (rules := _rules_in_effect(context, entry, headers["origin"])):
         return []
     # AWS honors the preflight headers on other requests too.
     method = headers.get(_REQUESTED_METHOD, method)
     header_names = requested_headers(headers.get(_REQUESTED_HEADERS, ""))
     origin = headers["origin"]
-    rule = find_cors_rule(entry.cors, origin, method, header_names)
+    rule = find_cors_rule(rules, origin, method, header_names)
     return [] if rule is None else headers_for_rule(rule, origin)
 
 

@@ -87,7 +87,10 @@ async def _put_lifecycle(context: Context, request: S3Request) -> S3Response:
         raise invalid_argument(
             _MINIMUM_SIZE_HEADER, minimum, "The default minimum object size is not valid."
         )
-    rules = tuple(_build_rule(context, fields, minimum) for fields in parse_lifecycle(document))
+    rules = tuple(
+        _build_rule(context, fields, minimum)
+        for fields in parse_lifecycle(document, request.dialect)
+    )
     packed = pack_lifecycle(rules)
     if len(packed) > PACKED_SIZE_BYTES_MAX:
         raise invalid_request("The lifecycle configuration is too large.")

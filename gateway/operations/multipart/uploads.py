@@ -157,7 +157,7 @@ async def _upload_part(context: Context, request: S3Request) -> S3Response:
     # A replicating MinIO server sends part checksums only if the original upload had them.
     if bucket_and_upload[0].record.object_lock and not (upload.source_version or upload.imported):
         lock = resolve_upload_lock(bucket_and_upload[0].record, upload, context.clock)
-        require_checksum_if_locked(lock, "Put Part", has_checksum=payload.has_md5_or_checksum)
+        require_checksum_if_locked(lock, "Put Part", has_checksum=payload.is_protected)
     data_key = await part_data_key(context, upload, parse_encryption_headers(request))
     digests = payload.digests(
         upload_checksum_algorithm(upload), md5=has_md5_etag(upload.encryption)

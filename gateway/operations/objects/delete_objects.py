@@ -27,6 +27,7 @@ from gateway.operation import (
 )
 from gateway.operations.bucket_settings import find_bucket
 from gateway.operations.error_map import to_s3_error
+from gateway.operations.leading_slashes import find_shortened_keys
 from gateway.operations.objects.headers import parse_version_id, parse_version_parameter
 from gateway.operations.objects.lock_headers import bypasses_governance
 from gateway.operations.objects.versions import DELETE_MARKER, version_headers
@@ -220,9 +221,13 @@ async def _handle_delete_objects(context: Context, request: S3Request) -> S3Resp
     outcomes: list[DeleteItemResult | S3Error] = [DeleteItemResult()] * len(document.objects)
     items: list[tuple[int, DeleteItem]] = []
     lookups: _LookupsByKey = {}
+    sent = (each.key for each in document.objects) if request.dialect.drops_leading_slashes else ()
+    shortened = await find_shortened_keys(context, entry.name, sent)
     for position, each in enumerate(document.objects):
         try:
             item = _parse_item(each, bypass=bypass)
+            if item.key in shortened:
+                item = msgspec.structs.replace(item, key=shortened[item.key])
             await _authorize_item(context, entry, principal, item, each.etag, lookups)
             items.append((position, item))
         except S3Error as error:

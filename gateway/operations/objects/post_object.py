@@ -26,6 +26,7 @@ from gateway.operation import (
     get_bucket_name,
 )
 from gateway.operations.acl_grants import new_object_ownership, parse_acl_headers
+from gateway.operations.leading_slashes import resolve_key
 from gateway.operations.objects.encryption import (
     encryption_headers,
     new_encryption_key,
@@ -110,6 +111,8 @@ async def _post_object(context: Context, request: S3Request) -> S3Response:
         if request.on_authenticated is not None:
             await request.on_authenticated(principal)
     key = _parse_key(fields)
+    if request.dialect.drops_leading_slashes:
+        key = await resolve_key(context, bucket, key)
     request.key = key
     headers, tags = form_fields_to_headers(fields), _parse_tags(fields)
     # Policies must see the form's fields. Discard real headers and parameters about the object.
@@ -146,7 +149,9 @@ async def _post_object(context: Context, request: S3Request) -> S3Response:
     )
     check_write_conditions(upload.conditions, entry.object_key(key), previous)
     has_checksum = declared_md5(headers) is not None or declared_checksum(headers) is not None
-    require_checksum_if_locked(upload.lock, "Put Object", has_checksum=has_checksum)
+    require_checksum_if_locked(
+        upload.lock, "Put Object", has_checksum=has_checksum or request.trusts_transport
+    )
     record = await _store_form_file(context, upload, file, headers)
     return _encode_response(upload, record, fields, object_url(request))
 

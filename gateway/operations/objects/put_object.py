@@ -129,7 +129,7 @@ async def _write_object(
         )
     lock = put.rules.resolve_lock(entry, put.lock, put.principal, put.key, context.clock)
     if entry.record.object_lock and put.rules.needs_checksum_if_locked:
-        require_checksum_if_locked(lock, "Put Object", has_checksum=put.payload.has_md5_or_checksum)
+        require_checksum_if_locked(lock, "Put Object", has_checksum=put.payload.is_protected)
     access = default_ownership(entry, put.principal)
     if put.acl is not None:
         access = await new_object_ownership(context, entry, put.principal, put.acl)

@@ -53,11 +53,7 @@ class _EntryPayload(Payload):
         super().__init__(
             raw, size_bytes, None, content_sha256=None, content_md5=None, checksum=None
         )
-        self._archive = archive
-
-    @property
-    def has_md5_or_checksum(self) -> bool:
-        return self._archive.has_md5_or_checksum
+        self.is_protected = archive.is_protected
 
 
 class _ArchiveExtractor:

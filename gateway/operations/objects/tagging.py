@@ -72,9 +72,10 @@ def encode_tags(tags: Tags, headers: Iterable[tuple[str, str]] = ()) -> S3Respon
     return xml_response("Tagging", ["<TagSet>", *lines, "</TagSet>"], headers)
 
 
-async def _put_bucket_tags(context: Context, request: S3Request) -> None:
+async def _put_bucket_tags(context: Context, request: S3Request) -> S3Response:
     tags = check_tags(parse_tagging(request.document), count_max=BUCKET_TAGS_MAX)
     await set_bucket_fields(context, request, tags=tags)
+    return S3Response(200 if request.dialect.returns_200_for_bucket_tags else 204)
 
 
 def _render_bucket_tags(entry: BucketEntry) -> S3Response:
@@ -105,7 +106,7 @@ OPERATIONS: tuple[Operation, ...] = (
         permission="s3:DeleteObjectTagging",
         handle=_delete_object_tags,
     ),
-    _BUCKET_TAGS.put("PutBucketTagging", "s3:PutBucketTagging", _put_bucket_tags, status=204),
+    _BUCKET_TAGS.operation("PUT", "PutBucketTagging", "s3:PutBucketTagging", _put_bucket_tags),
     _BUCKET_TAGS.get("GetBucketTagging", "s3:GetBucketTagging", _render_bucket_tags),
     _BUCKET_TAGS.delete("DeleteBucketTagging", "s3:PutBucketTagging", tags=()),
 )

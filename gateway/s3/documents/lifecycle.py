@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from lxml import etree
 
+from gateway.s3.dialect import AWS_DIALECT, Dialect
 from gateway.s3.elements import (
     children_of,
     filter_condition_elements,
@@ -73,13 +74,13 @@ def _parse_days(node: "etree._Element", action: str, *, minimum: int = 1) -> int
     return days
 
 
-def parse_lifecycle(text: bytes) -> list[LifecycleFields]:
+def parse_lifecycle(text: bytes, dialect: Dialect = AWS_DIALECT) -> list[LifecycleFields]:
     """Parse the rules of a LifecycleConfiguration.
 
     Raises MalformedXML, InvalidArgument or InvalidRequest.
     """
     try:
-        return _parse_rules(parse_document(text, "LifecycleConfiguration"))
+        return _parse_rules(parse_document(text, "LifecycleConfiguration"), dialect)
     except S3Error as error:
         if error.code is not ErrorCode.MALFORMED_XML:
             raise
@@ -92,22 +93,24 @@ def malformed_lifecycle(reason: str) -> S3Error:
     return S3Error(code, f"{code.message}: {reason}", details={"Reason": reason})
 
 
-def _parse_rules(root: "etree._Element") -> list[LifecycleFields]:
+def _parse_rules(root: "etree._Element", dialect: Dialect) -> list[LifecycleFields]:
     # MinIO's exports include the time of the last change.
     nodes = [node for node in root if name_of(node) != "ExpiryUpdatedAt"]
     if not 1 <= len(nodes) <= RULES_MAX or any(name_of(node) != "Rule" for node in nodes):
         raise malformed_xml(f"a LifecycleConfiguration must contain 1 to {RULES_MAX} rules")
-    rules = [_parse_rule(node) for node in nodes]
+    rules = [_parse_rule(node, dialect) for node in nodes]
     ids = [rule["id"] for rule in rules if rule["id"]]
     if len(set(ids)) != len(ids):
         raise invalid_value("Rule ID must be unique. Found same ID for more than one rule")
     return rules
 
 
-def _parse_rule(node: "etree._Element") -> LifecycleFields:
+def _parse_rule(node: "etree._Element", dialect: Dialect) -> LifecycleFields:
     parts, transitions = _split_rule(node)
     if "Status" not in parts or text_of(parts["Status"]) not in ("Enabled", "Disabled"):
         raise malformed_xml("Status must be Enabled or Disabled")
+    if dialect.allows_rules_without_filter and "Prefix" not in parts:
+        parts.setdefault("Filter", node.makeelement("Filter"))
     if ("Filter" in parts) == ("Prefix" in parts):
         raise malformed_xml("a Rule must contain either a Filter or a Prefix")
     rule: LifecycleFields = {"id": text_of(parts["ID"]) if "ID" in parts else ""}

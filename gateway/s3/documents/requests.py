@@ -133,7 +133,8 @@ _VERSIONING_VALUES: Final = {
     "Status": ("Enabled", "Suspended"),
     "MfaDelete": ("Enabled", "Disabled"),
 }
-_PART_FIELDS: Final = ALGORITHM_BY_ELEMENT.keys() | {"PartNumber", "ETag"}
+_PART_FIELDS: Final = ALGORITHM_BY_ELEMENT.keys() | {"PartNumber", "ETag", "LastModified", "Size"}
+"""The last two are ignored. MinIO's Java client sends parts back as ListParts has returned them."""
 
 
 def parse_completed_parts(text: bytes) -> tuple[CompletedPart, ...]:

@@ -65,6 +65,7 @@ def format_audited_entities(body: bytes) -> str:
             *_COMPRESSION_FIELDS,
             *_RATE_LIMIT_FIELDS,
             *_ACCESS_FIELDS,
+            "minio_compatibility",
         )
         if isinstance(value := document.get(name), str | int) and value != ""
     )

@@ -36,6 +36,7 @@ from ops.admin.limits import (
     SettingsView,
     settings_view,
 )
+from ops.admin.sites.pairing import require_finished_upgrade
 from ops.admin.storage_schemes import BucketScheme, ClassSchemes, ValidScheme
 from ops.errors import OperationFailed
 from ops.keeper.bucket_history.account_limits import read_change_limit
@@ -77,6 +78,7 @@ class UpdateSettingsRequest(BaseModel, extra="forbid"):
     history_max_changes: int | None = Field(default=None, ge=0, le=QUOTA_MAX, strict=True)
     default_compression: CompressionMode | None = None
     small_objects_on_ssd_bytes: int | None = Field(default=None, ge=0, strict=True)
+    minio_compatibility: bool | None = Field(default=None, strict=True)
 
 
 class SetSchemeRequest(BaseModel, extra="forbid"):
@@ -160,6 +162,8 @@ async def change_settings(backend: Backend, new: UpdateSettingsRequest) -> Setti
     if new.default_keep_seconds:
         await backend.bucket_history.prepare_default_history()
     _check_settings(new)
+    if new.minio_compatibility:
+        await require_finished_upgrade(backend.clients, "this setting")
     await prepare_compression(backend.clients, new.default_compression)
     given = new.model_dump(mode="json", exclude_none=True)
     if (size_bytes := given.pop("small_objects_on_ssd_bytes", None)) is not None:

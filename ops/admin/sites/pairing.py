@@ -169,11 +169,12 @@ async def has_contents(clients: Clients) -> bool:
     return len(await clients.metadata.accounts.list()) > 1
 
 
-async def require_finished_upgrade(clients: Clients) -> None:
+async def require_finished_upgrade(
+    clients: Clients, feature: str = "a standby site or an offsite copy"
+) -> None:
     await clients.topology.refresh()
     if clients.topology.map.stored_format < NEWEST_FORMAT:
         message = (
-            "An earlier release would ignore a standby site or an offsite copy. Run"
-            " `ostraka admin upgrade finish` first."
+            f"An earlier release would ignore {feature}. Run `ostraka admin upgrade finish` first."
         )
         raise AdminError(409, "UpgradeIncomplete", message, "upgrade_unfinished")

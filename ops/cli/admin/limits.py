@@ -194,6 +194,12 @@ def change_settings(
             " hard disks. Initially 0, which uses all drives for all objects."
         ),
     ] = None,
+    minio_compatibility: Annotated[
+        bool | None,
+        typer.Option(
+            help="Follow MinIO where it differs from AWS, as for keys with a leading slash and CORS. Initially off."
+        ),
+    ] = None,
 ) -> None:
     """Change store-wide settings. They apply at once."""
     keep_seconds = parse_default_history_retention(default_keep)
@@ -207,6 +213,7 @@ def change_settings(
         "history_max_changes": history_max_changes,
         "default_compression": default_compression,
         "small_objects_on_ssd_bytes": small_objects_on_ssd,
+        "minio_compatibility": minio_compatibility,
     }
     body = {name: value for name, value in values.items() if value is not None}
     if not body:
@@ -263,6 +270,7 @@ def _settings_lines(settings: SettingsView) -> Iterator[str]:
     yield f"default encryption  {settings.default_encryption}"
     if settings.default_compression is not None:
         yield f"default compression {settings.default_compression}"
+    yield f"MinIO compatibility {'on' if settings.minio_compatibility else 'off'}"
     yield f"bucket metrics      {settings.bucket_metrics or 'none'}"
     if settings.orphan_retention_hours is not None:
         yield f"orphan retention    {settings.orphan_retention_hours:g} hours"

@@ -64,7 +64,7 @@ class Append:
         context, put, entry, previous = self._context, self._put, self._entry, self._previous
         await rules.require_same_attributes(context, put, entry, previous.record)
         if entry.record.object_lock:
-            has_checksum = put.payload.has_md5_or_checksum
+            has_checksum = put.payload.is_protected
             require_checksum_if_locked(self._lock, "Put Object", has_checksum=has_checksum)
         if context.metadata.quotas.active:
             size_bytes = previous.record.size_bytes + put.payload.size_bytes

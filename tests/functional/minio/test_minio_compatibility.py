@@ -1,0 +1,252 @@
+"""The requests whose meaning `--minio-compatibility` changes."""
+
+import json
+import os
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from gateway.s3.dialect import Dialect
+from tests.functional.s3.test_rate_limits import make_public
+from tests.support import warm_start
+from tests.support.form_uploads import upload
+from tests.support.iam_clients import User, client_of, let_changes_arrive, session_clients
+from tests.support.minio_admin import allow, deny, policy
+from tests.support.minio_process import minio_server, needs_minio
+from tests.support.site_pair import linked, outcome, site_store
+from tests.support.store_process import StoreProcess
+
+RETENTION = {
+    "ObjectLockEnabled": "Enabled",
+    "Rule": {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}},
+}
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
+    with site_store(tmp_path_factory.mktemp("compatibility") / "data", 1) as running:
+        yield running
+
+
+@pytest.fixture
+def s3(store: StoreProcess) -> Any:
+    store.admin("settings", "set", "--no-minio-compatibility")
+    time.sleep(0.3)
+    return store.client()
+
+
+def turn_on(store: StoreProcess) -> None:
+    assert store.admin("settings", "set", "--minio-compatibility")["minio_compatibility"]
+    time.sleep(0.3)
+
+
+def send(method: str, url: str, **options: Any) -> httpx.Response:
+    return httpx.request(method, url, trust_env=False, **options)
+
+
+def contents(s3: Any, bucket: str) -> dict[str, bytes]:
+    listed = [each["Key"] for each in s3.list_objects_v2(Bucket=bucket).get("Contents", ())]
+    return {key: s3.get_object(Bucket=bucket, Key=key)["Body"].read() for key in listed}
+
+
+def finish_upload(s3: Any, place: dict[str, str], upload_id: str) -> None:
+    etag = s3.upload_part(**place, UploadId=upload_id, PartNumber=1, Body=b"part")["ETag"]
+    for _ in range(2):  # a retry must find the finished upload
+        s3.complete_multipart_upload(
+            **place,
+            UploadId=upload_id,
+            MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]},
+        )
+
+
+def test_each_difference_is_listed_and_needs_the_setting(store: StoreProcess, s3: Any) -> None:
+    bucket, url, sts = (
+        {"Bucket": "site"},
+        f"{store.endpoint}/site",
+        client_of(store, "sts", *store.credentials),
+    )
+    s3.create_bucket(**bucket, ObjectLockEnabledForBucket=True)
+    s3.put_object_lock_configuration(**bucket, ObjectLockConfiguration=RETENTION)
+    make_public(s3, "site")
+    for key in ("a", "a+b"):
+        s3.put_object(**bucket, Key=key)
+    preflight = {
+        "origin": "https://app.example",
+        "access-control-request-method": "PUT",
+        "access-control-request-headers": "x-a",
+    }
+    rules = {"Rules": [{"Status": "Enabled", "Expiration": {"Days": 7}}]}
+    role = {"RoleArn": "arn:aws:iam::123456789012:role/none", "RoleSessionName": "job"}
+    tags = {"TagSet": [{"Key": "a", "Value": "b"}]}
+    probes: dict[str, Callable[[], bool]] = {
+        "drops_leading_slashes": lambda: send("GET", f"{url}//a").is_success,
+        "keeps_plus_signs": lambda: send("GET", f"{url}/a+b").is_success,
+        "allows_any_origin": lambda: send("OPTIONS", f"{url}/a", headers=preflight).is_success,
+        "allows_anonymous_response_headers": lambda: (
+            send("GET", f"{url}/a?response-content-type=a/b").headers["content-type"] == "a/b"
+        ),
+        "allows_rules_without_filter": lambda: (
+            outcome(s3.put_bucket_lifecycle_configuration, **bucket, LifecycleConfiguration=rules)
+            != "MalformedXML"
+        ),
+        "locks_unverified_uploads": lambda: (
+            send(
+                "PUT", s3.generate_presigned_url("put_object", {**bucket, "Key": "a"}), content=b"x"
+            ).is_success
+        ),
+        "ignores_unknown_roles": lambda: outcome(sts.assume_role, **role) != "AccessDenied",
+        "returns_200_for_bucket_tags": lambda: (
+            s3.put_bucket_tagging(**bucket, Tagging=tags)["ResponseMetadata"]["HTTPStatusCode"]
+            == 200
+        ),
+    }
+    assert [name for name, probe in probes.items() if probe()] == []
+    turn_on(store)
+    assert tuple(name for name, probe in probes.items() if probe()) == Dialect.__struct_fields__
+    assert s3.head_object(**bucket, Key="a")["Expiration"]
+    assert contents(session_clients(store, sts.assume_role(**role)["Credentials"])[0], "site")
+    assert (
+        "ETag"
+        in send("GET", f"{url}/a", headers=preflight).headers["access-control-expose-headers"]
+    )
+    own = {"CORSRules": [{"AllowedOrigins": ["https://own.example"], "AllowedMethods": ["PUT"]}]}
+    s3.put_bucket_cors(**bucket, CORSConfiguration=own)
+    assert not probes["allows_any_origin"]()
+    page = (Path(__file__).parents[3] / "ops/docs/from-minio.md").read_text()
+    assert page.partition("On, as in MinIO")[2].partition("\n\n")[0].count("\n| ") == len(probes)
+
+
+def test_every_way_to_name_a_key_drops_its_slashes(store: StoreProcess, s3: Any) -> None:
+    turn_on(store)
+    s3.create_bucket(Bucket="ways")
+    s3.put_object(Bucket="ways", Key="//put ü+", Body=b"put")
+    s3.copy_object(Bucket="ways", Key="/copy", CopySource="ways//put ü+")
+    assert upload(store, s3, "ways", [("key", "/form")], b"form")[0] == 204
+    place = {"Bucket": "ways", "Key": "/parts"}
+    finish_upload(s3, place, s3.create_multipart_upload(**place)["UploadId"])
+    assert contents(s3, "ways") == {
+        "put ü+": b"put",
+        "copy": b"put",
+        "form": b"form",
+        "parts": b"part",
+    }
+    s3.delete_object(**place)
+    s3.delete_objects(Bucket="ways", Delete={"Objects": [{"Key": "/copy"}, {"Key": "/form"}]})
+    assert list(contents(s3, "ways")) == ["put ü+"]
+
+
+def test_stored_keys_stay_reachable(store: StoreProcess, s3: Any) -> None:
+    s3.create_bucket(Bucket="stored", ObjectLockEnabledForBucket=True)
+    ids = {
+        key: s3.put_object(Bucket="stored", Key=key, Body=key)["VersionId"]
+        for key in ("a", "/a", "//a", "/", "b c", "b+c")
+    }
+    place = {"Bucket": "stored", "Key": "/parts"}
+    begun = s3.create_multipart_upload(**place)["UploadId"]
+    turn_on(store)
+    finish_upload(s3, place, begun)
+    assert contents(s3, "stored") == {key: key.encode() for key in ids} | {"/parts": b"part"}
+    for _ in range(2):
+        s3.delete_objects(Bucket="stored", Delete={"Objects": [{"Key": "/a"}]})
+    assert contents(s3, "stored").keys() ^ ids.keys() == {"/a", "/parts"}
+    assert s3.get_object(Bucket="stored", Key="/a", VersionId=ids["/a"])["Body"].read() == b"/a"
+
+
+def test_policies_and_signatures_cover_the_key_that_is_accessed(
+    store: StoreProcess, s3: Any
+) -> None:
+    iam, bucket = (
+        let_changes_arrive(client_of(store, "iam", *store.credentials)),
+        {"Bucket": "guarded"},
+    )
+    s3.create_bucket(**bucket)
+    for key in ("secret", "a+b", "a b"):
+        s3.put_object(**bucket, Key=key, Body=key)
+    no_copy = {"StringEquals": {"s3:x-amz-copy-source": "guarded/a+b"}}
+    rights = policy(
+        allow("*", "*"), deny("*", "guarded/secret"), deny("PutObject", "*", Condition=no_copy)
+    )
+    user = User(store, iam, "guarded")
+    iam.put_user_policy(UserName=user.name, PolicyName="p", PolicyDocument=json.dumps(rights))
+    turn_on(store)
+    client = user.s3
+    for call in (client.get_object, client.put_object, client.delete_object):
+        assert outcome(call, **bucket, Key="/secret") == "AccessDenied"
+    assert upload(store, client, "guarded", [("key", "/secret")], b"")[0] == 403
+    assert client.delete_objects(**bucket, Delete={"Objects": [{"Key": "/secret"}]})["Errors"]
+    headers: dict[str, str] = {}
+    client.meta.events.register(
+        "before-call.s3.*", lambda params, **_: params["headers"].update(headers)
+    )
+    for source in ("guarded//secret", "guarded//a+b", "guarded/a+b", "guarded/%2Fa%2Bb"):
+        headers["x-amz-copy-source"] = source
+        assert outcome(client.copy_object, **bucket, Key="c", CopySource="x/y") == "AccessDenied"
+    signer = store.client(signature_version="s3v4")
+    plus, space = (
+        signer.generate_presigned_url("get_object", {**bucket, "Key": key})
+        for key in ("a+b", "a b")
+    )
+    assert send("GET", plus.replace("a%2Bb", "a+b")).text == "a+b"
+    assert send("GET", space.replace("a%20b", "a+b")).status_code == 403
+
+
+def test_a_session_without_a_role_has_no_more_than_its_key(store: StoreProcess, s3: Any) -> None:
+    iam = let_changes_arrive(client_of(store, "iam", *store.credentials))
+    user, everything = User(store, iam, "powerless"), json.dumps(policy(allow("*", "*")))
+    turn_on(store)
+    issued = user.sts.assume_role(RoleArn="x" * 20, RoleSessionName="job", Policy=everything)
+    session, _ = session_clients(store, issued["Credentials"])
+    assert outcome(session.list_buckets) == "AccessDenied"
+    iam.delete_access_key(UserName=user.name, AccessKeyId=user.key)
+    assert outcome(session.list_buckets).startswith("Invalid")
+
+
+def run_import(source: Any, store: StoreProcess, home: Path) -> str:
+    environment = {"PATH": os.environ["PATH"], "HOME": str(home)}
+    for role, (key, secret) in (("SOURCE", source.credentials), ("ROOT", store.credentials)):
+        environment |= {f"OSTRAKA_{role}_ACCESS_KEY": key, f"OSTRAKA_{role}_SECRET_KEY": secret}
+    done = warm_start.run(
+        ["import", source.endpoint, "--endpoint", store.endpoint], environment, 120
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@needs_minio
+def test_an_import_from_minio_recommends_the_setting(
+    store: StoreProcess, s3: Any, tmp_path: Path
+) -> None:
+    with minio_server(tmp_path / "minio") as minio:
+        minio.client().create_bucket(Bucket="app")
+        minio.client().put_object(Bucket="app", Key="/uploads/a", Body=b"a")
+        assert "--minio-compatibility" in run_import(minio, store, tmp_path)
+    turn_on(store)
+    assert s3.get_object(Bucket="app", Key="/uploads/a")["Body"].read() == b"a"
+
+
+def test_an_import_merges_no_keys(store: StoreProcess, s3: Any, tmp_path: Path) -> None:
+    turn_on(store)
+    with site_store(tmp_path / "source", 1) as source:
+        client, place = source.client(), {"Bucket": "imported", "Key": "//a"}
+        client.create_bucket(Bucket="imported")
+        for key in ("a", "/a"):
+            client.put_object(Bucket="imported", Key=key, Body=key)
+            run_import(source, store, tmp_path)
+        finish_upload(client, place, client.create_multipart_upload(**place)["UploadId"])
+        client.delete_object(Bucket="imported", Key="/a")
+        run_import(source, store, tmp_path)
+    assert contents(s3, "imported") == {"a": b"a", "//a": b"part"}
+
+
+def test_the_setting_follows_to_a_standby(store: StoreProcess, s3: Any, tmp_path: Path) -> None:
+    s3.create_bucket(Bucket="followed")
+    s3.put_object(Bucket="followed", Key="a")
+    turn_on(store)
+    with site_store(tmp_path / "standby", 1) as standby, linked(store, standby) as sites:
+        sites.connect()
+        sites.catch_up()
+        assert standby.client().head_object(Bucket="followed", Key="/a")["ContentLength"] == 0
