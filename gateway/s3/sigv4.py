@@ -225,7 +225,8 @@ def parse_header(
     if service != SERVICE:
         content_sha256 = UNSIGNED_PAYLOAD
     if content_sha256 is None:
-        if headers.get("content-length", "0") != "0" or "transfer-encoding" in headers:
+        has_body = headers.get("content-length", "0") != "0" or "transfer-encoding" in headers
+        if has_body or "x-amz-content-sha256" in signed_headers:
             raise invalid_request("Missing required header for this request: x-amz-content-sha256")
         content_sha256 = hashlib.sha256().hexdigest()  # curl 7 signs it without sending it
     _check_content_sha256(content_sha256)

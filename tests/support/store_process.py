@@ -37,7 +37,7 @@ CLEAN_ENVIRONMENT = {
     if not name.startswith(("OSTRAKA_", "AWS_", "S3_")) or name == NODE_PROCESSES
 }
 
-NO_WAITING_FOR_LIMITS = {"gateway.tenants.allowances.WAITING_REQUESTS_MAX": 0}
+NO_WAITING_FOR_LIMITS = {"gateway.tenants.allowances.WAITING_REQUESTS_MAX": 0.0}
 """Constants with which each request over a rate limit shows as an error."""
 
 

@@ -109,7 +109,8 @@ def test_bad_default_retention_is_rejected(
 
 def test_locked_writes_require_a_checksum(store: StoreProcess, locking: str) -> None:
     """A locked object that was corrupted in transit could not be replaced."""
-    plain = store.client(request_checksum_calculation="when_required")
+    unsigned = {"addressing_style": "path", "payload_signing_enabled": False}
+    plain = store.client(request_checksum_calculation="when_required", s3=unsigned)
     where = {"Bucket": locking, "Key": "k", "Body": b"x"}
     md5 = b64encode(hashlib.md5(b"x").digest()).decode()
     refused = ("InvalidRequest", 400)

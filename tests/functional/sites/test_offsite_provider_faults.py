@@ -95,7 +95,7 @@ def test_a_write_that_arrives_late_is_corrected_before_the_time_passes(
 
 
 def read(store: StoreProcess, key: str) -> bytes:
-    return store.client().get_object(Bucket="data", Key=key)["Body"].read()
+    return bytes(store.client().get_object(Bucket="data", Key=key)["Body"].read())
 
 
 def test_a_deleted_bucket_stays_until_its_objects_have_arrived_elsewhere(

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from gateway import condition_keys
+from gateway.access import condition_keys
 from gateway.domain.policy.document import read_policy
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.policy.minio.translation import translate_identity_policy
