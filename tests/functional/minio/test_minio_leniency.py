@@ -18,7 +18,7 @@ from tests.support.iam_clients import client_of, session_clients
 from tests.support.minio_admin import AdminApi, allow, policy
 from tests.support.minio_process import Mc, needs_minio, url_with_keys
 from tests.support.site_pair import outcome, site_store
-from tests.support.store_process import StoreProcess
+from tests.support.store_process import StoreProcess, served
 
 
 @pytest.fixture(scope="module")
@@ -62,6 +62,19 @@ def test_mc_mirrors_into_a_locked_bucket(store: StoreProcess, s3: Any, tmp_path:
         "mirror", str(folder), "store/locked"
     )
     assert s3.head_object(Bucket="locked", Key="file")["ObjectLockMode"] == "GOVERNANCE"
+
+
+@needs_minio
+def test_tls_protects_an_unsigned_locked_upload(
+    tmp_path: Path, certificate: tuple[Path, Path]
+) -> None:
+    tls = "--tls-cert", str(certificate[0]), "--tls-key", str(certificate[1])
+    with served(tmp_path / "store", ("--workers", "1", "--drives", "1", *tls)) as store:
+        mc = Mc(tmp_path, store=store.endpoint.replace("//", f"//{':'.join(store.credentials)}@"))
+        mc("--insecure", "mb", "--with-lock", "store/locked")
+        mc("--insecure", "retention", "set", "--default", "governance", "1d", "store/locked")
+        mc("--insecure", "put", __file__, "store/locked/file")
+        assert "GOVERNANCE" in mc.run("--insecure", "stat", "store/locked/file").stdout
 
 
 def test_signed_parts_are_locked_and_completed_as_listed(store: StoreProcess, s3: Any) -> None:
