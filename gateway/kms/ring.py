@@ -73,6 +73,8 @@ class KeyRing:
         self._clock = clock
         self._randomness = randomness
         self._cache: dict[str, tuple[AESGCM, ...]] = {}
+        self.automatic_key_ids = {STORE_MASTER_KEY_ID}
+        """The master keys that are created on first use."""
         self._generation = 0
         self._watcher = PrefixWatcher(
             metastore,
@@ -109,9 +111,9 @@ class KeyRing:
         if versions is None:
             versions = await self._load_master_key_ciphers(key_id)
         if not versions:
-            if key_id != STORE_MASTER_KEY_ID:
+            if key_id not in self.automatic_key_ids:
                 raise KeyNotFound(key_id)
-            versions = await self._create_store_master_key()
+            versions = await self._create_automatic_key(key_id)
         nonce = self._randomness.token(NONCE_SIZE_BYTES)
         sealed = versions[-1].encrypt(nonce, key, _data_key_aad(key_id, context))
         return len(versions).to_bytes(_VERSION_SIZE_BYTES, "big") + nonce + sealed
@@ -146,12 +148,12 @@ class KeyRing:
             self._cache[key_id] = ciphers
         return ciphers
 
-    async def _create_store_master_key(self) -> tuple[AESGCM, ...]:
-        attempts = self._transactions.attempts(KeyNotFound(STORE_MASTER_KEY_ID))
+    async def _create_automatic_key(self, key_id: str) -> tuple[AESGCM, ...]:
+        attempts = self._transactions.attempts(KeyNotFound(key_id))
         while await attempts.next():
             with contextlib.suppress(KeyExists):  # Another gateway created it first.
-                await self._create(STORE_MASTER_KEY_ID)
-            if ciphers := await self._load_master_key_ciphers(STORE_MASTER_KEY_ID):
+                await self._create(key_id)
+            if ciphers := await self._load_master_key_ciphers(key_id):
                 return ciphers
 
     # Administration

@@ -3,9 +3,9 @@
 import asyncio
 import contextlib
 import itertools
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
@@ -41,11 +41,19 @@ class FaultRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether the request is executed first, so that only its response is affected."""
 
 
+class FaultOwner(NamedTuple):
+    """The account of an attached test run, whose faults must not affect other runs."""
+
+    account_id: str
+    access_key: str
+
+
 @dataclass(slots=True)
 class Fault:
     """An active fault injection rule, and the number of requests that it has affected."""
 
     rule: FaultRule
+    owner: FaultOwner | None = None
     fired: int = 0
     cleared: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -58,18 +66,34 @@ class Fault:
             and key.startswith(rule.prefix)
         )
 
+    def is_in_scope(self, http: HttpRequest, bucket_owner: str) -> bool:
+        """Return whether a request has the key or a bucket of the run that added this fault."""
+        if self.owner is None or self.rule.bucket:
+            return True
+        return (
+            bucket_owner == self.owner.account_id
+            or self.owner.access_key in http.headers.get("authorization", "")
+            or self.owner.access_key.encode() in http.target  # a presigned URL
+        )
+
 
 class FaultInjector:
     """The active faults of a sandbox. The oldest one that matches a request fires."""
 
-    def __init__(self, operations: Sequence[Operation], domains: Sequence[str]) -> None:
+    def __init__(
+        self,
+        operations: Sequence[Operation],
+        domains: Sequence[str],
+        find_bucket_owner: Callable[[str], Awaitable[str]],
+    ) -> None:
+        self._find_bucket_owner = find_bucket_owner
         self._names = {operation.name for operation in operations}
         self._router = Router(operations)
         self._domains = tuple(domain.lower() for domain in domains)
         self._ids = itertools.count(1)
         self.faults: dict[int, Fault] = {}
 
-    def add(self, rule: FaultRule) -> int:
+    def add(self, rule: FaultRule, owner: FaultOwner | None) -> int:
         """Activate a rule and return its ID. Raises InvalidArgument."""
         if rule.operation and rule.operation not in self._names:
             raise invalid_value(
@@ -88,18 +112,21 @@ class FaultInjector:
         if len(self.faults) >= FAULTS_MAX:
             raise invalid_value(f"There are already {FAULTS_MAX} faults. Clear them first.")
         fault_id = next(self._ids)
-        self.faults[fault_id] = Fault(rule)
+        self.faults[fault_id] = Fault(rule, owner)
         return fault_id
 
-    def clear(self) -> None:
-        """Remove all faults, and drop the connections of the requests that they are delaying."""
-        for fault in self.faults.values():
-            fault.cleared.set()
-        self.faults.clear()
+    def select(self, owner: FaultOwner | None) -> dict[int, Fault]:
+        """Return the faults of one run by their IDs, or all faults if `owner` is None."""
+        return {n: fault for n, fault in self.faults.items() if owner in (None, fault.owner)}
+
+    def clear(self, owner: FaultOwner | None) -> None:
+        """Remove the faults that `select` returns, and drop the requests that they are delaying."""
+        for fault_id in self.select(owner):
+            self.faults.pop(fault_id).cleared.set()
 
     async def handle(self, gateway: Application, http: HttpRequest) -> S3Response:
         """Pass a request to the gateway, unless a fault says otherwise."""
-        fault = self._find_fault(http) if self.faults else None
+        fault = await self._find_fault(http) if self.faults else None
         if fault is None:
             return await gateway(http)
         fault.fired += 1
@@ -117,7 +144,7 @@ class FaultInjector:
             return _error_response(http, rule)
         return response or await gateway(http)
 
-    def _find_fault(self, http: HttpRequest) -> Fault | None:
+    async def _find_fault(self, http: HttpRequest) -> Fault | None:
         """Return the fault for a request, and label the request for the logs and metrics."""
         try:
             path, query = split_path_and_query(http.target)
@@ -130,8 +157,12 @@ class FaultInjector:
         bucket, key = address.bucket or "", address.key or ""
         if bucket == MINIO_BUCKET and key.startswith(("health/", "admin/v")):
             return None  # a container's health check must not use up a fault
+        bucket_owner = ""
+        if bucket and any(fault.owner for fault in self.faults.values()):
+            await require_task()
+            bucket_owner = await self._find_bucket_owner(bucket)
         for fault in self.faults.values():
-            if fault.matches(operation, bucket, key):
+            if fault.matches(operation, bucket, key) and fault.is_in_scope(http, bucket_owner):
                 http.operation, http.bucket, http.key = operation, bucket, key
                 return fault
         return None

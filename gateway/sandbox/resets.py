@@ -189,6 +189,23 @@ class BucketResetter:
         (found,) = await self._metadata.metastore.get_many([keys.bucket(name)])
         return found is not None
 
+    async def find_owner(self, name: str) -> str:
+        """Return the ID of the account that owns a bucket, or "" if there is no such bucket."""
+        try:
+            return (await self._metadata.buckets.read_unchecked(name)).record.owner
+        except NoSuchBucket:
+            return ""
+
+    async def list_buckets(self, account_id: str) -> list[str]:
+        """Return an account's buckets, including the deleted ones that have a snapshot."""
+        prefix = keys.owned_buckets_prefix(account_id)
+        owned = iter_keys_with_prefix(self._metadata.metastore, prefix, page_keys=_PAGE_KEYS)
+        return [kv.key.removeprefix(prefix).decode() async for kv in owned] + [
+            name
+            for name, snapshot in self.snapshots.items()
+            if snapshot.bucket.owner == account_id and not await self.has_bucket(name)
+        ]
+
     async def _read_bucket(self, name: str) -> BucketEntry | None:
         try:
             entry = await self._metadata.buckets.read_unchecked(name)

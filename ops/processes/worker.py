@@ -137,7 +137,7 @@ async def run_worker(
 
     started, websites_started = asyncio.Event(), asyncio.Event()
     application = (
-        _sandbox_application(settings, context, counts) if settings.is_sandbox else gateway
+        _sandbox_application(settings, clients, context, counts) if settings.is_sandbox else gateway
     )
     ports = [serve_port(settings.listen_fd, application, started, _connection_balancer(settings))]
     if settings.website_fd >= 0:
@@ -161,12 +161,14 @@ async def run_worker(
 
 
 def _sandbox_application(
-    settings: ProcessSettings, context: Context, counts: RequestCounts
+    settings: ProcessSettings, clients: Clients, context: Context, counts: RequestCounts
 ) -> Application:
     from gateway.sandbox.controls import build_sandbox_application  # no other store loads this
 
     assert settings.workers == 1, "faults and snapshots are kept in one process"
-    return build_sandbox_application(context, OPERATIONS, domains=settings.domains, counts=counts)
+    return build_sandbox_application(
+        context, OPERATIONS, keys=clients.keys, domains=settings.domains, counts=counts
+    )
 
 
 def _connection_balancer(settings: ProcessSettings) -> ConnectionBalancer | None:

@@ -9,6 +9,7 @@ import http.client
 import json
 import re
 import time
+from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -20,8 +21,19 @@ class SandboxError(Exception):
     """The sandbox did not start, cannot be reached, or rejected a request."""
 
 
+@contextlib.contextmanager
+def connect(host: str) -> Iterator[http.client.HTTPConnection]:
+    """Yield a connection, and convert the block's network errors to SandboxError."""
+    try:
+        connection = http.client.HTTPConnection(host, timeout=_TIMEOUT_SECONDS)
+        with contextlib.closing(connection):
+            yield connection
+    except (OSError, http.client.HTTPException) as error:
+        raise SandboxError(f"the sandbox at {host} does not respond: {error}") from error
+
+
 class ControlClient:
-    """A client that signs with a sandbox's root key. Any thread may use it."""
+    """A client that signs with the key of root or of an attached run. Any thread may use it."""
 
     def __init__(self, endpoint: str, access_key: str, secret_key: str, region: str) -> None:
         self._host = urlsplit(endpoint).netloc
@@ -49,14 +61,10 @@ class ControlClient:
         self, path: str, query: str, body: bytes, utc: tuple[int, ...]
     ) -> tuple[http.client.HTTPResponse, bytes]:
         headers = self._sign(path, query, body, "{:04}{:02}{:02}T{:02}{:02}{:02}Z".format(*utc))
-        connection = http.client.HTTPConnection(self._host, timeout=_TIMEOUT_SECONDS)
-        try:
-            with contextlib.closing(connection):
-                connection.request("PUT", f"{path}?{query}" if query else path, body, headers)
-                response = connection.getresponse()
-                return response, response.read()
-        except (OSError, http.client.HTTPException) as error:
-            raise SandboxError(f"the sandbox at {self._host} does not respond: {error}") from error
+        with connect(self._host) as connection:
+            connection.request("PUT", f"{path}?{query}" if query else path, body, headers)
+            response = connection.getresponse()
+            return response, response.read()
 
     def _sign(self, path: str, query: str, body: bytes, timestamp: str) -> dict[str, str]:
         """Return the headers of AWS Signature Version 4."""

@@ -16,12 +16,18 @@ from pytest_ostraka.faults import Faults
 
 _START_TIMEOUT_SECONDS = 120.0
 _STOP_TIMEOUT_SECONDS = 60.0
+_BUCKET_NAME_LENGTH_MAX = 63
 
 
 class Sandbox:
     """A running throwaway store."""
 
-    def __init__(self, description: Mapping[str, Any]) -> None:
+    def __init__(
+        self, description: Mapping[str, Any], *, suffix: str = "", has_other_workers: bool = False
+    ) -> None:
+        """`suffix` makes bucket names unique in a store that several test processes share."""
+        self._suffix = suffix
+        self._has_other_workers = has_other_workers
         self.endpoint: str = description["endpoint"]
         self.access_key: str = description["access_key"]
         self.secret_key: str = description["secret_key"]
@@ -54,11 +60,19 @@ class Sandbox:
         """Create a bucket and return its name, which is a new one by default.
 
         Raises SandboxError if the bucket exists, although CreateBucket succeeds then in us-east-1.
+        xdist workers that share a sandbox each get `name` with another suffix.
         """
+        if name and self._has_other_workers:
+            name = name[: _BUCKET_NAME_LENGTH_MAX - len(self._suffix)].rstrip(".") + self._suffix
         if name and self._controls.call("exists", bucket=name)["exists"]:
             raise SandboxError(f"bucket {name} already exists. Remove it, or use another name")
-        name = name or f"pytest-bucket-{next(self._numbers)}"
+        name = name or f"pytest-bucket-{next(self._numbers)}{self._suffix}"
         self._controls.put(f"/{quote(name, safe='')}")
+        return name
+
+    def create_key(self, name: str) -> str:
+        """Create a master key for `aws:kms`, unless it exists, and return its name."""
+        self._controls.call("create-key", key=name)
         return name
 
     def remove_bucket(self, name: str) -> None:

@@ -2,7 +2,67 @@
 
 import contextlib
 import os
+import sys
 from collections.abc import Iterator, Mapping
+from typing import Any
+from urllib.parse import urlsplit
+
+_OVERRIDING_PREFIXES = (
+    *("AWS_ENDPOINT", "AWS_S3_ENDPOINT", "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "AWS_USE_"),
+    *("AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_ACCOUNT_ID", "AWS_CREDENTIAL_"),
+    *("AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN", "AWS_ACCESS_KEY", "AWS_SECRET_KEY"),
+    *("AWS_ROLE_", "AWS_WEB_IDENTITY_", "AWS_CONTAINER_"),
+)
+_ENDPOINT = "AWS_ENDPOINT_URL"
+
+
+def build_client_variables(
+    environ: Mapping[str, str], endpoint: str, access_key: str, secret_key: str, region: str
+) -> dict[str, str | None]:
+    """Return the changes that `ostraka sandbox` would make to `environ`. None is unset.
+
+    The plugin cannot import the program's code, so a test compares the two results.
+    """
+    changes: dict[str, str | None] = {
+        name: None for name in environ if name.startswith(_OVERRIDING_PREFIXES)
+    }
+    changes |= {
+        _ENDPOINT: endpoint,
+        "AWS_ACCESS_KEY_ID": access_key,
+        "AWS_SECRET_ACCESS_KEY": secret_key,
+        "AWS_REGION": region,
+        "AWS_DEFAULT_REGION": region,
+        "AWS_CONFIG_FILE": os.devnull,
+        "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
+        "AWS_EC2_METADATA_DISABLED": "true",
+    }
+    bypassed = environ.get("no_proxy") or environ.get("NO_PROXY")
+    if bypassed != "*" and any(name.lower() in ("http_proxy", "all_proxy") for name in environ):
+        hosts = ",".join(filter(None, (bypassed, urlsplit(endpoint).hostname)))
+        changes |= {"no_proxy": hosts, "NO_PROXY": hosts}
+    return changes
+
+
+def limit_to_services(
+    changes: Mapping[str, str | None], services: list[str]
+) -> Mapping[str, str | None]:
+    """Return changes that set only the endpoints of `services`, or all if there are none."""
+    if not services:
+        return changes
+    others = {name: value for name, value in changes.items() if not name.startswith(_ENDPOINT)}
+    return others | {f"{_ENDPOINT}_{each.upper()}": changes[_ENDPOINT] for each in services}
+
+
+def replace_boto3_session(session: object) -> object:
+    """Set boto3's default session, if boto3 is loaded, and return the previous one.
+
+    The session behind `boto3.client` remembers the profile and keys that it first found.
+    """
+    boto3: Any = sys.modules.get("boto3")
+    if boto3 is None:
+        return None
+    previous, boto3.DEFAULT_SESSION = boto3.DEFAULT_SESSION, session
+    return previous
 
 
 class AwsEnvironment:
@@ -20,14 +80,15 @@ class AwsEnvironment:
     def use_sandbox(self, sandbox: Mapping[str, str | None]) -> Iterator[None]:
         """Use a sandbox's values during the block, and restore the earlier values afterward."""
         self._sandbox = sandbox
-        earlier = self._read()
+        earlier, earlier_session = self._read(), replace_boto3_session(None)
         try:
             self.apply()
             yield
         finally:
             self._sandbox = {}
             self._overrides.clear()
-            _set_environment(earlier)
+            set_environment(earlier)
+            replace_boto3_session(earlier_session)
 
     @contextlib.contextmanager
     def record_overrides(self, fixture: object) -> Iterator[None]:
@@ -50,13 +111,13 @@ class AwsEnvironment:
         wanted = dict(self._sandbox)
         for changes in self._overrides.values():
             wanted |= changes
-        _set_environment(wanted)
+        set_environment(wanted)
 
     def _read(self) -> dict[str, str | None]:
         return {name: os.environ.get(name) for name in self._sandbox}
 
 
-def _set_environment(values: Mapping[str, str | None]) -> None:
+def set_environment(values: Mapping[str, str | None]) -> None:
     for name, value in values.items():
         if value is None:
             os.environ.pop(name, None)

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from pytest_ostraka.sandbox import run_sandbox
+
 PLUGIN = Path(__file__).parents[3] / "ops" / "pytest_plugin"
 PROGRAM = str(Path(sys.executable).with_name("ostraka"))
 CONFTEST = """
@@ -87,6 +89,65 @@ def test_injects_during_teardown(ostraka_faults, request):
 def test_has_no_fault(ostraka_client):
     ostraka_client.list_buckets()
 """
+WINDOWS = """
+import platform, select
+platform.system = lambda: "Windows"
+del select.poll
+"""
+KILLED_TEST = """
+import os
+
+def test_fixed_names(ostraka, ostraka_client, ostraka_faults):
+    ostraka.snapshot(ostraka.create_bucket("photos"))
+    ostraka_client.create_bucket(Bucket="by-client")
+    ostraka_faults.inject("AccessDenied", bucket="photos")
+    os._exit(42)
+"""
+MIXED_TESTS = """
+import os, boto3, pytest
+
+def variables():
+    return {name: value for name, value in os.environ.items() if name.startswith("AWS_")}
+
+BEFORE = variables()
+DUMMIES = {"AWS_ACCESS_KEY_ID": "dummy", "AWS_SECRET_ACCESS_KEY": "x", "AWS_SESSION_TOKEN": "x"}
+
+@pytest.fixture(autouse=True)
+def dummy_keys(monkeypatch):
+    for name, value in DUMMIES.items():
+        monkeypatch.setenv(name, value)
+
+@pytest.fixture(scope="class")
+def unrelated():
+    assert variables() == BEFORE
+    yield
+    assert variables() == BEFORE
+
+@pytest.fixture(scope="module")
+def related(ostraka_endpoint):
+    assert os.environ["AWS_ENDPOINT_URL"] == ostraka_endpoint
+    yield
+    assert os.environ["AWS_ENDPOINT_URL"] == ostraka_endpoint
+
+def test_before():
+    assert variables() == BEFORE | DUMMIES
+    assert boto3._get_default_session().get_credentials().access_key == "dummy"
+
+@pytest.mark.parametrize("run", range(2))
+class TestMoved:
+    def test_s3(self, run, ostraka_bucket, related, unrelated):
+        boto3.client("s3", endpoint_url=os.environ["AWS_ENDPOINT_URL"]).head_bucket(Bucket=ostraka_bucket)
+
+def test_after():
+    test_before()
+"""
+OTHER_SERVICES_TEST = """
+import boto3
+
+def test_endpoints(ostraka_endpoint):
+    found = [boto3.client(each).meta.endpoint_url for each in ("s3", "dynamodb", "sqs")]
+    assert found == [ostraka_endpoint, "http://tables.invalid", "http://others.invalid"]
+"""
 
 
 @pytest.fixture
@@ -154,3 +215,44 @@ def test_variables_and_faults_do_not_leak_into_later_tests(project, monkeypatch)
     monkeypatch.setenv("AWS_PROFILE", "production")
     project.makepyfile(LEAKING_TESTS)
     project.runpytest_subprocess(f"--ostraka-program={PROGRAM}").assert_outcomes(passed=7)
+
+
+@pytest.mark.slow
+def test_workers_and_repeated_runs_attach_from_another_system(project, monkeypatch):
+    with run_sandbox(PROGRAM) as sandbox:
+        monkeypatch.setenv("OSTRAKA_ROOT_ACCESS_KEY", sandbox.access_key)
+        monkeypatch.setenv("OSTRAKA_ROOT_SECRET_KEY", sandbox.secret_key)
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", "production")
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+        project.makeconftest(CONFTEST + WINDOWS)
+        project.makepyfile(KILLED_TEST)
+        unattached = project.runpytest_subprocess()
+        unattached.stdout.fnmatch_lines(["Ostraka runs only on Linux*--ostraka-url*"])
+        for _ in range(2):
+            assert project.runpytest_subprocess(f"--ostraka-url={sandbox.endpoint}").ret == 42
+        monkeypatch.setenv("PYTEST_OSTRAKA_URL", sandbox.endpoint)
+        project.makepyfile(TESTS)
+        project.runpytest_subprocess("-p", "xdist.plugin", "-n", "2").assert_outcomes(passed=7)
+
+
+@pytest.mark.slow
+def test_variables_can_be_limited_to_the_tests_that_use_the_store(project):
+    project.makeini("[pytest]\nostraka_variables = test")
+    project.makepyfile(MIXED_TESTS)
+    project.runpytest_subprocess(f"--ostraka-program={PROGRAM}").assert_outcomes(passed=4)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scope", ["session", "test"])
+def test_other_services_can_keep_their_endpoints(project, monkeypatch, scope):
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://others.invalid")
+    monkeypatch.setenv("AWS_ENDPOINT_URL_DYNAMODB", "http://tables.invalid")
+    project.makeini(f"[pytest]\nostraka_variables = {scope}\nostraka_services = s3")
+    project.makepyfile(OTHER_SERVICES_TEST)
+    project.runpytest_subprocess(f"--ostraka-program={PROGRAM}").assert_outcomes(passed=1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["ostraka_variables", "ostraka_services"])
+def test_a_mistyped_setting_is_rejected(project, name):
+    project.runpytest_subprocess("-o", f"{name}=s4").stderr.fnmatch_lines([f"*{name} must*"])

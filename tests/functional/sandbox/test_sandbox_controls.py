@@ -15,7 +15,10 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError, ConnectionClosedError, ReadTimeoutError
 
+from ops.config.credentials import Credentials, Secret
+from ops.sandbox import environment
 from pytest_ostraka import Sandbox, SandboxError
+from pytest_ostraka.attach import attach_sandbox
 from pytest_ostraka.controls import ControlClient
 from tests.functional.conftest import error_of
 from tests.support import warm_start
@@ -292,9 +295,76 @@ def test_an_existing_bucket_is_not_returned_as_a_new_one(sandbox, bucket):
         sandbox.create_bucket(bucket)
 
 
+def test_the_default_kms_key_exists_and_other_keys_can_be_created(sandbox, s3, bucket):
+    put = {"Bucket": bucket, "Key": "a", "Body": b"clay", "ServerSideEncryption": "aws:kms"}
+    assert error_of(s3.put_object, **put, SSEKMSKeyId="app")[0] == "KMS.NotFoundException"
+    assert sandbox.create_key("app") == sandbox.create_key("app")
+    for key in ({}, {"SSEKMSKeyId": "alias/aws/s3"}, {"SSEKMSKeyId": "app"}):
+        s3.put_object(**put, **key)
+        found = s3.get_object(Bucket=bucket, Key="a")
+        assert (found["ServerSideEncryption"], found["Body"].read()) == ("aws:kms", b"clay")
+    with pytest.raises(SandboxError, match="InvalidArgument"):
+        sandbox.create_key("not a name")
+
+
+def root_variables(access_key: str, secret_key: str) -> dict[str, str]:
+    return {"OSTRAKA_ROOT_ACCESS_KEY": access_key, "OSTRAKA_ROOT_SECRET_KEY": secret_key}
+
+
+def test_attached_runs_have_their_own_faults_buckets_and_users(sandbox, s3, bucket):
+    keys = root_variables(sandbox.access_key, sandbox.secret_key)
+    with attach_sandbox(sandbox.endpoint, keys) as first:
+        own = first.create_bucket()
+        first.client("iam").create_user(UserName="ann")
+        fault = first.faults.inject("BadGateway", status=502)
+        with attach_sandbox(f"{sandbox.endpoint}/", keys) as second:
+            second.client("iam").create_user(UserName="ann")
+            other = second.create_bucket()
+            assert [each["Name"] for each in second.client().list_buckets()["Buckets"]] == [other]
+            second.faults.inject("AccessDenied", bucket=bucket)
+            assert error_of(s3.list_objects_v2, Bucket=bucket) == ("AccessDenied", 403)
+        assert error_of(s3.list_objects_v2, Bucket=other) == ("NoSuchBucket", 404)
+        s3.list_objects_v2(Bucket=bucket)
+        assert error_of(first.client(config=Config(**NO_RETRIES)).list_buckets)[1] == 502
+        assert httpx.get(f"{sandbox.endpoint}/{own}/anonymous").status_code == 502
+        assert fault.fired == 2
+
+
+def test_an_attached_run_gets_the_same_variables_as_a_command(sandbox):
+    environ = {f"{prefix}X": "1" for prefix in environment._OVERRIDING_PREFIXES}
+    environ |= {"HTTP_PROXY": "unused", "NO_PROXY": "a", "AWS_MAX_ATTEMPTS": "1"}
+    environ |= root_variables(sandbox.access_key, sandbox.secret_key)
+    with attach_sandbox(sandbox.endpoint, environ) as run:
+        keys = Credentials(run.access_key, Secret(run.secret_key))
+        assert run.environment == environment.client_variables(
+            environ, run.endpoint, keys, run.region
+        )
+
+
+def test_attaching_needs_a_sandbox_and_its_keys(sandbox, store):
+    keys = root_variables(*store.credentials)
+    for url, environ, message in (
+        (store.endpoint, keys, "is not a sandbox"),
+        (sandbox.admin_url, keys, "is not a sandbox"),
+        (sandbox.endpoint, keys, "InvalidAccessKeyId.*OSTRAKA_ROOT_ACCESS_KEY"),
+        (sandbox.endpoint, {}, "are missing"),
+        (f"{sandbox.endpoint}/bucket", keys, "http://HOST:PORT"),
+    ):
+        with pytest.raises(SandboxError, match=message), attach_sandbox(url, environ):
+            pass
+
+
 def assert_has_no_controls(endpoint: str, access_key: str, secret_key: str) -> None:
     root = ControlClient(endpoint, access_key, secret_key, "us-east-1")
-    for control in ("add-fault", "list-faults", "clear-faults", "snapshot", "reset", "remove"):
+    for control in (
+        "add-fault",
+        "list-faults",
+        "clear-faults",
+        "snapshot",
+        "reset",
+        "remove",
+        "attach",
+    ):
         with pytest.raises(SandboxError, match=r"MethodNotAllowed|NotImplemented"):
             root.call(control)
 
