@@ -1,17 +1,18 @@
 """Detects whether a drive is an SSD or a hard disk, from what Linux reports in sysfs.
 
-Nothing here accesses the drive itself, so a hung drive cannot block the caller.
+A hung drive must not block the caller, so nothing here opens the drive. Its path is looked up only
+on local filesystems, where the kernel has cached the path of a drive that is in use.
 """
 
 import os
 from pathlib import Path
 
-from ops.runtime.mounts import MOUNT_TABLE, read_mounts
+from ops.runtime.mounts import MOUNT_TABLE, Mount, read_mounts
 from placement.drive_classes import HDD, SSD
 
 SYSFS = Path("/sys")
 _LAYERS_MAX = 16
-"""The most layers of partitions, device mapper and md that are followed."""
+"""The most layers of partitions, device mapper, md or symbolic links that are followed."""
 
 
 def detect_drive_class(
@@ -26,20 +27,46 @@ def detect_drive_class(
         return ""
     device = sysfs / "dev/block" / f"{os.major(number)}:{os.minor(number)}"
     try:
-        if not device.exists():  # btrfs uses device numbers of its own
-            source = _mount_source(path, mounts)
-            if not source.startswith("/dev/"):
-                return HDD
-            device = sysfs / "class/block" / os.path.basename(os.path.realpath(source))
-        return HDD if _rotates(device.resolve(), _LAYERS_MAX) else SSD
+        # btrfs uses device numbers of its own.
+        devices = [device] if device.exists() else _find_devices(path, sysfs, read_mounts(mounts))
+        rotates = any(_rotates(each.resolve(), _LAYERS_MAX) for each in devices)
     except OSError:
         return HDD
+    return SSD if devices and not rotates else HDD
 
 
-def _mount_source(path: str, mounts: Path) -> str:
-    """Return what is mounted at the innermost mount point above `path`."""
-    above = [mount for mount in read_mounts(mounts) if Path(path).is_relative_to(mount.point)]
-    return max(reversed(above), key=lambda mount: len(mount.point)).source if above else ""
+def _find_devices(path: str, sysfs: Path, mounts: list[Mount]) -> list[Path]:
+    """Return the sysfs block devices of the filesystem at `path`. btrfs can have several."""
+    mount = _find_mount(_resolve_local_links(path, mounts), mounts)
+    if mount is None or not mount.source.startswith("/dev/"):
+        return []
+    name = os.path.basename(os.path.realpath(mount.source))
+    for members in sysfs.glob("fs/btrfs/*/devices"):
+        if (members / name).exists():
+            return list(members.iterdir())
+    return [sysfs / "class/block" / name]
+
+
+def _resolve_local_links(path: str, mounts: list[Mount]) -> Path:
+    """Resolve symbolic links, but stop at a filesystem whose lookups can hang. Raises OSError."""
+    resolved, names, links = Path("/"), list(Path(path).parts), 0
+    while names and links < _LAYERS_MAX:
+        resolved = Path(os.path.normpath(resolved / names.pop(0)))
+        mount = _find_mount(resolved, mounts)
+        if mount is None or not (
+            mount.source.startswith("/dev/") or mount.filesystem in ("overlay", "tmpfs", "zfs")
+        ):
+            break
+        if resolved.is_symlink():
+            names[:0] = resolved.readlink().parts
+            resolved, links = resolved.parent, links + 1
+    return resolved.joinpath(*names)
+
+
+def _find_mount(path: Path, mounts: list[Mount]) -> Mount | None:
+    """Return the innermost mount above `path`."""
+    above = [mount for mount in mounts if path.is_relative_to(mount.point)]
+    return max(reversed(above), key=lambda mount: len(mount.point), default=None)
 
 
 def _rotates(device: Path, layers_left: int) -> bool:

@@ -47,3 +47,11 @@ def test_classes_are_detected_through_partitions_and_stacked_devices(tmp_path: P
     assert detect("/mnt/btrfs/drive", 0, 44) == "ssd"
     assert detect("/mnt/zfs", 0, 41) == "hdd"
     assert detect("/d", 0, 0) == ""
+
+    (tmp_path / "link").symlink_to("/mnt/btrfs")
+    members = tmp_path / "fs/btrfs/uuid/devices"
+    members.mkdir(parents=True)
+    for member, expected in (("nvme0n1p1", "ssd"), ("sda", "hdd")):
+        (members / member).symlink_to(tmp_path / "class/block" / member)
+        assert detect("/mnt/btrfs/drive", 0, 44) == expected
+        assert detect(f"{tmp_path}/link/drive", 0, 44) == expected
