@@ -327,4 +327,7 @@ def _referral_message(base: str) -> str:
 
 
 def _empty_search_message(base: str, template: str) -> str:
-    return f"nothing in {base} matches {names.match_any_filter(template)}, or the lookup account may not see it"
+    return (
+        f"apart from the lookup account, no entry in {base} matches"
+        f" {names.match_any_filter(template)}, or the lookup account may not see it"
+    )

@@ -16,7 +16,7 @@ from ops.config.environment import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_base_url
 from ops.config.mistyped_paths import expand_ranges
-from ops.config.quantities import parse_size
+from ops.config.quantities import parse_size, strip_per_second
 from ops.errors import OperationFailed, convert_errors
 from ops.importing.endpoints import REGION_PATTERN, Endpoint, Keys, read_profile_keys
 from ops.store.running_store import find_running_stores
@@ -267,7 +267,7 @@ def _parse_bandwidth(text: str) -> int:
     if not text:
         return 0
     with convert_errors(ValueError, to=ConfigError, about="--bandwidth"):
-        bytes_per_second = parse_size(text.removesuffix("/s"))
+        bytes_per_second = parse_size(strip_per_second(text))
     if bytes_per_second < _BANDWIDTH_BYTES_MIN:
         raise ConfigError("--bandwidth must be at least 10kB. Give a unit, as in 50MB")
     return bytes_per_second

@@ -1,6 +1,7 @@
 """Parses and formats how long a bucket's history is kept."""
 
 import math
+import re
 from typing import Final
 
 from gateway.s3.history_names import KEEP_SECONDS_MAX
@@ -19,10 +20,12 @@ _UNITS: Final = ((_DAY_SECONDS, "d"), (3600, "h"), (60, "m"), (1, "s"))
 def parse_history_retention(option: str, text: str) -> int:
     """Return the seconds in an option's value, or 0 for `off`. Raises ConfigError.
 
-    A bare number is rejected, as 7 may mean days.
+    A bare number is rejected, as 7 may mean days. A year has 365 days.
     """
     if text.strip().lower() == "off":
         return 0
+    if years := re.fullmatch(r"([0-9]{1,4}) ?(?:y|years?)", text.strip().lower()):
+        text = f"{365 * int(years[1])}d"
     try:
         seconds = parse_duration(text) if text.strip()[-1:].isalpha() else math.nan
     except ValueError:

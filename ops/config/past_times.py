@@ -15,6 +15,31 @@ _TIME_PATTERN: Final = re.compile(
     r"(?P<zone>z|utc|[+-][0-9]{2}(?::?[0-9]{2})?)?"
 )
 _COMPACT_TIME_PATTERN: Final = re.compile(r"([0-9]{8}t[0-9]{6})([0-9]{6})?z")
+_MONTHS: Final = (
+    "jan",
+    "feb",
+    "mar",
+    "apr",
+    "may",
+    "jun",
+    "jul",
+    "aug",
+    "sep",
+    "oct",
+    "nov",
+    "dec",
+)
+_MONTH_NAME: Final = rf"(?P<month>{'|'.join(_MONTHS)})[a-z]*\.?"
+_CONSOLE_TIME_PATTERNS: Final = tuple(
+    rf"{day}(?P<year>[0-9]{{4}})(?:,| at)? (?P<hour>[0-9]{{1,2}})(?P<rest>:[0-9:]+)"
+    r"(?: ?(?P<half>[ap])\.?m\.?)?(?P<zone>.*)"
+    for day in (
+        rf"{_MONTH_NAME} (?P<day>[0-9]{{1,2}}), ",
+        rf"(?P<day>[0-9]{{1,2}}) {_MONTH_NAME},? ",
+        r"(?P<day>[0-9]{2})\.(?P<month>[0-9]{2})\.",
+    )
+)
+"""The forms in which browsers show the console's times: American, British and German."""
 _INVALID_TIME_MESSAGE: Final = (
     "is not a time: give one like '2h ago', 09:30, 'yesterday 18:00', '2027-01-31 09:30' or"
     " 2027-01-31T09:30:00Z"
@@ -35,12 +60,28 @@ def parse_past_time_us(
     """
     now = _EPOCH + now_us * _MICROSECOND
     try:
-        moment = _parse_datetime(text.strip(), now, local)
+        moment = _parse_datetime(_convert_console_time(text.strip()), now, local)
     except _AmbiguousTime:
         raise
     except (ValueError, OverflowError):
         raise ValueError(f"{option} {_INVALID_TIME_MESSAGE}") from None
     return max((moment - _EPOCH) // _MICROSECOND, 0)
+
+
+def _convert_console_time(text: str) -> str:
+    """Rewrite a time like "Jan 31, 2027, 9:30 PM" with an ISO date. Return other text unchanged."""
+    plain = " ".join(text.lower().split())  # browsers use a narrow space before PM
+    for pattern in _CONSOLE_TIME_PATTERNS:
+        if found := re.fullmatch(pattern, plain):
+            name, hour = found["month"], int(found["hour"])
+            month = int(name) if name.isdigit() else _MONTHS.index(name) + 1
+            if found["half"]:
+                if not 1 <= hour <= 12:
+                    raise ValueError(text)
+                hour = hour % 12 + (12 if found["half"] == "p" else 0)
+            day = date(int(found["year"]), month, int(found["day"]))
+            return f"{day} {hour}{found['rest']}{found['zone']}"
+    return text
 
 
 def _parse_datetime(text: str, now: datetime, local: tzinfo | None) -> datetime:

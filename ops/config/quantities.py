@@ -11,7 +11,7 @@ SECRET_LENGTH_MIN: Final = 8
 _SIZE_PATTERN: Final = re.compile(
     r"([0-9]{1,19})(?:\.([0-9]{1,9}))?\s*(?:([kmgtpe])(i?))?b?", re.IGNORECASE | re.ASCII
 )
-_BITS_PATTERN: Final = re.compile(r"[KMGTPE]i?b|(?i:bit|bps)")
+_BITS_PATTERN: Final = re.compile(r"[KMGTPE]i?b|(?i:bit)|b(?i:ps)|BPS")
 _DURATION_TERM: Final = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,9})?) ?([A-Za-z]+) ?")
 _MILLISECONDS_PER_UNIT: Final = {
     name: milliseconds
@@ -45,6 +45,11 @@ def has_bit_unit(text: str) -> bool:
     return _BITS_PATTERN.search(text) is not None
 
 
+def strip_per_second(text: str) -> str:
+    """Return the amount in a rate such as 100/s, 50MB/s or 50MBps."""
+    return re.sub(r"(/s|(?<=B)ps)\Z", "", text.strip()).rstrip()
+
+
 def parse_bandwidth(text: str) -> int:
     """Return the bytes per second in a size, which may end in /s. Units of bits are rejected."""
     if has_bit_unit(text):
@@ -52,7 +57,7 @@ def parse_bandwidth(text: str) -> int:
             "a bandwidth is in bytes per second, not bits: divide bits by 8, and write a unit like"
             " 12.5MB"
         )
-    return parse_size(text.strip().removesuffix("/s"))
+    return parse_size(strip_per_second(text))
 
 
 def parse_duration(text: str, unit: str = "s") -> float:

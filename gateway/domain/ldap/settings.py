@@ -119,7 +119,7 @@ def parse_settings(values: Mapping[str, str], directory_id: str = "") -> LdapSet
 
 
 def _parse_switch(values: Mapping[str, str], name: str, *, default: bool = False) -> bool:
-    is_on = _SWITCH_VALUES.get(values[name].lower()) if name in values else default
+    is_on = _SWITCH_VALUES.get(values[name].strip().lower()) if name in values else default
     if is_on is None:
         raise _invalid(f"{name} must be on or off.")
     return is_on
@@ -165,7 +165,7 @@ def _parse_filter(values: Mapping[str, str], name: str, placeholders: tuple[str,
 
 
 def _parse_interval(text: str) -> int:
-    found = re.fullmatch(r"([0-9]{1,6})([smh]?)", text)
+    found = re.fullmatch(r"([0-9]{1,6})([smh]?)", text.strip())
     seconds = 0 if found is None else int(found[1]) * _SECONDS_BY_UNIT[found[2]]
     if not 1 <= seconds <= _SYNC_SECONDS_MAX:
         raise _invalid("sync_interval must be a duration from 1s to 24h.")

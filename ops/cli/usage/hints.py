@@ -52,7 +52,7 @@ def explain_usage_error(root: Command, argv: Sequence[str], error: Any) -> str:
         for word in (each.partition("=")[0] for each in call.rest):
             if word[:2] == name and (word == "-help" or command.find_option(f"-{word}")):
                 return f"{command.name} has no option {word}: did you mean -{word}?"
-        return _misused_option_hint(command, name)
+        return _misused_option_hint(root, command, name)
     if getattr(error, "param", None) is not None:
         name = parameter_name(error.param)
         if hasattr(error, "param_type"):
@@ -77,7 +77,7 @@ def _unknown_command_hint(root: Command, group: Command, word: str) -> str:
     return f"{group.name} has no {problem}: {advice or _see_help(group)}"
 
 
-def _misused_option_hint(command: Command, name: str) -> str:
+def _misused_option_hint(root: Command, command: Command, name: str) -> str:
     if (option := command.find_option(name)) is not None:
         if option.metavar:
             return f"{name} needs a value: {option.label}"
@@ -86,9 +86,23 @@ def _misused_option_hint(command: Command, name: str) -> str:
     names = {option.name for each in command.walk() for option in each.options}
     if name in names:
         return f"{command.name} needs a command: {_see_help(command)}"
-    advice = _advice_for(command, name) or _did_you_mean(_closest_name(name, names))
+    advice = (
+        _advice_for(command, name)
+        or _stored_setting_hint(root, command, name)
+        or _did_you_mean(_closest_name(name, names))
+    )
     problem = f"option {name}" if _OPTION_NAME.fullmatch(name) else "such option"
     return f"{command.name} has no {problem}: {advice or _see_help(command)}"
+
+
+def _stored_setting_hint(root: Command, command: Command, name: str) -> str:
+    """Return advice if a command that starts a store was given one of the stored settings."""
+    settings = root.children["admin"].children["settings"].children
+    option = settings["set"].find_option(name)
+    starts_store = command.path[-1] in ("serve", "server", "up", "gateway", "keeper")
+    if not starts_store or option is None or settings["show"].find_option(name):
+        return ""
+    return f"once the store runs, use `{settings['set'].name} {option.label}`"
 
 
 def _invalid_value_hint(call: Invocation, name: str, message: str) -> str:

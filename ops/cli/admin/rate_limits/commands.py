@@ -18,7 +18,7 @@ from ops.cli.admin.options import AdminOptions, command
 from ops.cli.admin.output import print_json, print_outcome
 from ops.cli.admin.rate_limits.tables import describe_limit, print_limits, print_usage
 from ops.config.errors import ConfigError
-from ops.config.quantities import parse_bandwidth
+from ops.config.quantities import parse_bandwidth, strip_per_second
 from ops.errors import convert_errors
 
 _LIMITS_PATH: Final = "/api/v1/rate-limits"
@@ -39,6 +39,18 @@ Name = Annotated[
 ]
 
 
+def _parse_request_rate(text: str) -> int:
+    try:
+        rate = int(strip_per_second(text))
+    except ValueError:
+        rate = 0
+    if not 1 <= rate <= REQUESTS_PER_SECOND_MAX:
+        raise typer.BadParameter(
+            f"must be a whole number from 1 to {REQUESTS_PER_SECOND_MAX}, like 100 or 100/s"
+        )
+    return rate
+
+
 @command(limit_app, "set")
 def set_limit(
     options: AdminOptions,
@@ -47,7 +59,7 @@ def set_limit(
     requests: Annotated[
         int | None,
         typer.Option(
-            min=1, max=REQUESTS_PER_SECOND_MAX, help="Requests per second. Default: no limit."
+            parser=_parse_request_rate, metavar="N", help="Requests per second. Default: no limit."
         ),
     ] = None,
     bandwidth: Annotated[

@@ -1,5 +1,8 @@
 """Hints for command lines that cannot be parsed: one case for each rule."""
 
+import subprocess
+import sys
+
 import pytest
 
 from ops.cli.main import run
@@ -39,6 +42,8 @@ def test_hints_name_the_right_form(hint):
         ),
         ("serve d1 d2 d3", "give each drive as --drive PATH, and see `ostraka serve --help`"),
         ("serve new --address 10.0.0.1:9000", "takes the options of `minio server`"),
+        ("serve new --bucket-metrics 5", "`ostraka admin settings set --bucket-metrics N`"),
+        ("admin --dir d limit set user ann --requests 100/m", "like 100 or 100/s"),
         ("serve new --tls_cert c", "did you mean --tls-cert?"),
         ("serve new --log-level warn", "--log-level: must be debug, info, warning or error"),
         ("admin top --every 5 s", "contain spaces, and see `ostraka admin top --help`"),
@@ -71,3 +76,20 @@ def test_hints_do_not_repeat_a_possible_secret(hint):
         message = hint(line.format(SECRET))
         assert SECRET[:6] not in message, line
         assert "Value error" not in message, line
+
+
+def test_a_request_rate_may_have_its_unit(monkeypatch, tmp_path):
+    sent = []
+    monkeypatch.setattr(
+        "ops.cli.admin.rate_limits.commands._send", lambda *call: sent.append(call[-1])
+    )
+    assert run(f"admin --dir {tmp_path} limit set user ann --requests 100/s".split()) == 0
+    assert sent == [{"requests_per_second": 100, "bytes_per_second": None}]
+
+
+def test_another_system_gets_one_sentence():
+    code = "import sys; sys.platform = 'win32'; sys.modules['fcntl'] = None; import ops.cli.main"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+    [message] = done.stderr.splitlines()
+    assert done.returncode == 1
+    assert "only on Linux" in message

@@ -4,7 +4,8 @@ import pytest
 
 from ops.canary.canary import canary_interval
 from ops.config.intervals import seconds_from_environment
-from ops.config.quantities import parse_deadline, parse_duration, parse_size
+from ops.config.keep_times import parse_history_retention
+from ops.config.quantities import parse_bandwidth, parse_deadline, parse_duration, parse_size
 
 
 def test_sizes_accept_decimal_and_binary_units() -> None:
@@ -55,3 +56,15 @@ def test_deadlines_are_dates_times_or_durations() -> None:
 def test_ambiguous_or_impossible_deadline_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="give a date"):
         parse_deadline(text, 0)
+
+
+def test_a_capital_b_means_bytes_per_second() -> None:
+    assert parse_bandwidth("50MBps") == parse_bandwidth("50 MB/s") == 50_000_000
+    for text in ("50Mbps", "50mbps", "50MBPS", "50MBit/s"):
+        with pytest.raises(ValueError, match="not bits"):
+            parse_bandwidth(text)
+
+
+def test_history_can_be_kept_for_years() -> None:
+    days = [parse_history_retention("--keep", text) / 86_400 for text in ("1y", "10 years")]
+    assert days == [365, 3650]

@@ -1,5 +1,7 @@
 """Tests the pure rules for DNs, filters, settings, account states and failed sign-ins."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from gateway.domain.identity.iam import IamError
@@ -16,6 +18,7 @@ from gateway.domain.ldap.names import (
 from gateway.domain.ldap.settings import merge_settings, parse_settings, split_settings
 from gateway.domain.ldap.throttle import SignInThrottle
 from gateway.domain.policy.minio.conditions import translate_conditions
+from gateway.ldap.lookups import DirectoryLookups
 
 SETTINGS = {
     "server_addr": "a.example.com, [::1]:1636",
@@ -176,3 +179,15 @@ def test_an_imported_condition_on_a_name_with_capitals_still_applies(
 ) -> None:
     translated = translate_conditions({operator: {key: "Mix"}}, allows=allows)
     assert translated == {operator: {"aws:username": expected}}
+
+
+def test_spaces_are_ignored_around_switches_but_not_in_the_password() -> None:
+    padded = {"server_insecure": "on ", "sync_interval": " 1m", "lookup_bind_password": "a "}
+    settings = parse_settings(SETTINGS | padded)
+    assert (settings.uses_ldaps, settings.sync_seconds, settings.bind_password) == (False, 60, "a ")
+
+
+def test_the_warning_about_no_users_says_that_the_lookup_account_does_not_count() -> None:
+    connection = Mock(sample=lambda *_: [Mock(dn="cn=lookup")])
+    warnings = DirectoryLookups(connection, parse_settings(SETTINGS), NOW_MS).check_settings()
+    assert warnings[0].startswith("apart from the lookup account, no entry")
