@@ -10,6 +10,7 @@ from fastapi.responses import HTMLResponse, PlainTextResponse, RedirectResponse
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.requests import ClientDisconnect
 
+from gateway.http_client.client import REQUEST_ERRORS
 from ops.admin.access_keys import short_owner
 from ops.config.sign_in_settings import RETURN_PATH
 from ops.console.forms import (
@@ -48,11 +49,12 @@ from ops.console.pages import (
 from ops.console.pages.login import SESSION_COOKIE, LoginPages
 from ops.console.session import SessionCookies
 from ops.console.sign_in import OidcSignInFlow
-from ops.console.standby import StandbyProbe
+from ops.console.standby import StandbyProbe, probe_store
 from ops.console.static_files import ConsoleFiles
 from ops.console.store import ConsoleError, CredentialsInvalid, StoreClient, StoreEndpoints
 from ops.console.views.bucket_history import describe_requester, describe_settings
 from ops.console.views.file_types import file_type
+from ops.console.views.names import split_at_hidden_spaces
 from ops.console.views.snippets import connection_snippets
 from ops.text.language import (
     LANGUAGE_COOKIE,
@@ -77,6 +79,7 @@ _PAGE_MODULES: Final = (
     leaked_keys,
     rate_limits,
 )
+_HEALTH_TIMEOUT_SECONDS: Final = 10.0
 _PACKAGE_DIRECTORY: Final = Path(__file__).parent
 _SECURITY_HEADERS: Final = {
     "content-security-policy": "default-src 'none'; style-src 'self'; script-src 'self';"
@@ -114,6 +117,7 @@ class Console:
             lstrip_blocks=True,
         )
         self._templates.filters |= {
+            "split_at_hidden_spaces": split_at_hidden_spaces,
             "size": size_text,
             "number": number_text,
             "fingerprint": fingerprint,
@@ -143,12 +147,24 @@ class Console:
         for code in (404, 405):
             app.add_exception_handler(code, self._not_found)
         app.add_api_route("/health/live", _answer_liveness_probe, methods=["GET"])
+        for check in ("live", "ready", "cluster"):
+            app.add_api_route(f"/minio/health/{check}", self._check_store, methods=["GET", "HEAD"])
         app.add_api_route("/language", _save_language_choice, methods=["POST"])
         self._login.add_routes(app)
         for module in _PAGE_MODULES:
             for (method, path), handler in module.routes.items():
                 app.add_api_route(path, self._require_session(handler), methods=[method])
         return app
+
+    async def _check_store(self, request: Request) -> Response:
+        """Forward a health check, because some Compose files for MinIO use the console's port."""
+        try:
+            code, _ = await probe_store(
+                self._endpoints, request.scope["path"], _HEALTH_TIMEOUT_SECONDS
+            )
+        except REQUEST_ERRORS:
+            code = 503
+        return Response(status_code=code)
 
     async def _apply_language_and_security(
         self, request: Request, call_next: Callable[[Request], Awaitable[Response]]

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import math
+from collections.abc import Mapping
 from contextlib import closing
 from typing import Final
 
@@ -39,14 +40,21 @@ class StandbyProbe:
             self._expires_at = self._clock.monotonic() + _CACHE_SECONDS
 
     async def _probe(self) -> None:
-        client = HttpClient(
-            timeout_seconds=_TIMEOUT_SECONDS,
-            body_size_bytes_max=0,
-            pinned_certificate=self._endpoints.pinned_certificate,
-            is_direct=True,
-        )
-        url = f"{self._endpoints.endpoint}/minio/health/live"
-        with closing(client):
-            response = await client.request("HEAD", url, {})
-        if response.status == 200:
-            self.is_standby = READ_ONLY_SITE_HEADER in response.headers
+        status, headers = await probe_store(self._endpoints, "/minio/health/live", _TIMEOUT_SECONDS)
+        if status == 200:
+            self.is_standby = READ_ONLY_SITE_HEADER in headers
+
+
+async def probe_store(
+    endpoints: StoreEndpoints, path: str, timeout_seconds: float
+) -> tuple[int, Mapping[str, str]]:
+    """Return the status and headers of a health check on the S3 port. Raises REQUEST_ERRORS."""
+    client = HttpClient(
+        timeout_seconds=timeout_seconds,
+        body_size_bytes_max=0,
+        pinned_certificate=endpoints.pinned_certificate,
+        is_direct=True,
+    )
+    with closing(client):
+        response = await client.request("HEAD", endpoints.endpoint + path, {})
+    return response.status, response.headers

@@ -185,6 +185,10 @@ def _serialize(member: Shape, name: str, value: object, path: str) -> str:
         raise _wrong_type_error(
             path, {int: "integer", bool: "boolean", str: "string"}[expected], value
         )
+    # The store accepts more than botocore lists for other fields, such as storage classes.
+    if "Enabled" in shape.get("enum", ()) and value not in shape["enum"]:
+        choices = ", ".join(map(quote_value, shape["enum"]))
+        raise _wrong_type_error(path, "choice", value, expected=choices)
     return element(tag, str(value).lower() if expected is bool else str(value))
 
 

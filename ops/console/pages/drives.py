@@ -43,18 +43,19 @@ def _render_drives(
     request: Request,
     drive_list: DriveList,
     status: StatusResponse,
-    new_path: str = "",
+    new_path: str | None = "",
     error: ConsoleError | None = None,
 ) -> Response:
-    """Render the drives page. `error` says why the path of a new drive was rejected."""
+    """Render the drives page. `error` says why `new_path`, or if that is None a drain, failed."""
     summary = summarize_health(status)
     machines = group_by_machine(drive_list, status.drives, summary.recreatable_drives)
     return render(
         request,
         "drives",
         200 if error is None else error.status,
-        new_path=new_path,
-        error=error,
+        new_path=new_path or "",
+        error=None if new_path is None else error,
+        drain_error=error if new_path is None else None,
         machines=machines,
         ring=draw_ring(machines, drive_list.examples),
         drive_list=drive_list,
@@ -83,6 +84,8 @@ async def _preview_drive_change(request: Request, store: StoreClient) -> Respons
     try:
         plan = await store.admin_request("POST", "v1/drive-plans", change_request)
     except ConsoleError as error:
+        if change == "drain" and error.status in (400, 409):
+            return _render_drives(request, drive_list, status, None, error)
         new_path = query.get("drive", "")
         is_known = new_path in {drive.id for drive in drive_list.drives}
         if change != "add" or is_known or drive_list.is_cluster:

@@ -14,7 +14,7 @@ from ops.admin.rate_limits import (
     SubjectKind,
 )
 from ops.admin.tenant_usage import TenantUsageList
-from ops.config.quantities import has_bit_unit
+from ops.config.quantities import has_bit_unit, strip_per_second
 from ops.console.forms import Form, form_value, read_form, redirect
 from ops.console.handlers import Routes, render
 from ops.console.store import ConsoleError, StoreClient
@@ -104,7 +104,7 @@ def _parse_rates(form: Form) -> dict[str, int | None]:
         raise ConsoleError(400, "", translate("limits.bandwidth_in_bits"))
     invalid_bandwidth = ConsoleError(400, "", translate("limits.invalid_bandwidth"))
     try:
-        bandwidth = parse_size_limit(form_value(form, "bandwidth").strip().removesuffix("/s"))
+        bandwidth = parse_size_limit(strip_per_second(form_value(form, "bandwidth")))
     except ConsoleError:
         raise invalid_bandwidth from None
     if bandwidth is not None and not BYTES_PER_SECOND_MIN <= bandwidth <= BYTES_PER_SECOND_MAX:

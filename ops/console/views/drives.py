@@ -120,6 +120,8 @@ def group_by_machine(
         for drive in drives
         if drive.state == "out" or drive.condition in _LOST_CONDITIONS
     ]
+    in_use = sum(drive.state == "up" for drive in drive_list.drives)
+    spare_count = in_use - drive_list.scheme.k - drive_list.scheme.m
     return [
         MachineView(
             host,
@@ -131,6 +133,7 @@ def group_by_machine(
                     lost,
                     is_moving=drive_list.is_moving,
                     can_recreate=drive.id in recreatable,
+                    can_drain=spare_count > 0,
                 )
                 for drive in drives
             ),
@@ -156,6 +159,7 @@ def _drive_row(
     *,
     is_moving: bool,
     can_recreate: bool,
+    can_drain: bool,
 ) -> DriveRow:
     state = drive.condition if drive.state == "up" else drive.state
     if state == "draining" and drive.condition == "up" and not (drive.shards or is_moving):
@@ -178,7 +182,7 @@ def _drive_row(
         drive.shards,
         drive.share,
         status.busy if status else 0.0,
-        tuple(actions),
+        tuple(action for action in actions if can_drain or action.change != "drain"),
         drive.drive_class,
     )
 

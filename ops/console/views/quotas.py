@@ -14,6 +14,7 @@ from ops.text.units import exact_size_text, size_text
 
 _DECIMAL_COMMA: Final = re.compile(r"(?<=[0-9]),(?=[0-9]{1,2}(?![0-9]))")
 """A comma before three digits may separate thousands, so it is not a decimal comma."""
+_THOUSANDS_POINT: Final = re.compile(r"[0-9]\.[0-9]{3}(?![0-9])")
 
 
 class QuotaForm(NamedTuple):
@@ -48,6 +49,8 @@ def parse_size_limit(text: str) -> int | None:
     """Parse a size such as "500 GB" or "2 TiB" into bytes. Blank text gives None, for no limit."""
     if not text.strip():
         return None
+    if translate("language.thousands") == "." and _THOUSANDS_POINT.search(text):
+        raise ConsoleError(400, "Quota", translate("buckets.invalid_quota"))
     with contextlib.suppress(ValueError):
         size_bytes = parse_size(_DECIMAL_COMMA.sub(".", text))
         if size_bytes <= QUOTA_MAX:

@@ -97,3 +97,15 @@ def test_overview_explains_why_the_store_is_degraded(
     chromium.wait_for_text("A drive is offline: /mnt/d1")
     chromium.click(".finding summary")
     chromium.wait_for_text("What it means")
+
+
+def test_names_that_differ_only_in_spaces_look_different(
+    window: Browser, console: str, s3: Any, bucket: str
+) -> None:
+    keys = [" a b", "a  b", "a b", "a b "]
+    for key in keys:
+        s3.put_object(Bucket=bucket, Key=key)
+    window.open(f"{console}/objects?bucket={bucket}")
+    names = "[...document.querySelectorAll('a.name > :last-child')]"
+    assert window.run(f"return {names}.map((each) => each.innerText)") == keys
+    assert window.run("return document.querySelectorAll('.spaces').length") == 3

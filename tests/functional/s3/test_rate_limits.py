@@ -332,6 +332,7 @@ def test_operators_set_limits_and_see_who_is_limited(
 
         eventually(lambda: rejected_by_limit() == 1, 10)
         page = browser.get("/limits").text
+        assert "counts each limit separately" in page
         for table in page.split('id="usage"'):
             assert "1 request rejected" in table.partition(name)[2].partition("</tr>")[0]
         assert name in store.run_admin("limit", "usage").stdout

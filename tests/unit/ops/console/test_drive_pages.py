@@ -11,7 +11,7 @@ import pytest
 from ops.console.app import Console
 from ops.console.pages.login import SESSION_COOKIE
 from ops.console.session import Session, SessionCookies
-from ops.console.store import StoreClient, StoreEndpoints
+from ops.console.store import ConsoleError, StoreClient, StoreEndpoints
 from tests.support.doubles.health_inputs import document, machine
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
@@ -34,7 +34,13 @@ def inputs_of(drives, *, moving):
     return machine("".join(letters[d["state"], d["map_state"]] for d in drives), moving=moving)
 
 
-def page(address: str, language: str = "en", *drives: dict[str, Any], **overrides: Any) -> str:
+def page(
+    address: str,
+    language: str = "en",
+    *drives: dict[str, Any],
+    plan_error: ConsoleError | None = None,
+    **overrides: Any,
+) -> str:
     """Render a page as root, and return its text and links."""
     status = {"state": "ok", "tolerance": 2, "scheme": "4+2", "epoch": 0, "duties": {}, "moving": False,
               "repairs_pending": 0, "drives": drives, **overrides}  # fmt: skip
@@ -52,16 +58,24 @@ def page(address: str, language: str = "en", *drives: dict[str, Any], **override
                            "seconds": 1, "is_upper_bound": False, "warnings": [WARNING], "shares": {},
                            "notices": [NOTICE]},
     }  # fmt: skip
+    if plan_error is not None:
+        return render_page(
+            address, responses | {"v1/drive-plans": plan_error}, language, plan_error.status
+        )
     return render_page(address, responses, language)
 
 
-def render_page(address: str, responses: dict[str, Any], language: str = "en") -> str:
+def render_page(
+    address: str, responses: dict[str, Any], language: str = "en", status: int = 200
+) -> str:
     """Render a page as root from the admin API's responses, which are given by path."""
 
     async def admin_request(
         self: StoreClient, method: str, path: str, *_: object, **__: object
     ) -> Any:
-        return responses.get(path, {})
+        if isinstance(response := responses.get(path, {}), ConsoleError):
+            raise response
+        return response
 
     async def fetch() -> str:
         clock = TestClock()
@@ -75,7 +89,7 @@ def render_page(address: str, responses: dict[str, Any], language: str = "en") -
             transport=httpx.ASGITransport(app), base_url="http://console", headers=headers
         ) as browser:
             response = await browser.get(address)
-        assert response.status_code == 200, response.text
+        assert response.status_code == status, response.text
         return response.text
 
     with pytest.MonkeyPatch.context() as patch:
@@ -183,3 +197,13 @@ def test_recovery_progress_appears_on_both_pages(repair: dict[str, Any], expecte
         content = page(address, "en", drive(0), duties={"repair": repair}, recovery_speed="high")
         estimate_text = content.partition("Rebuild and rebalancing: ")[2]
         assert estimate_text.startswith(expected) if expected else not estimate_text
+
+
+def test_drain_needs_a_spare_drive_and_a_refusal_stays_on_the_drives_page() -> None:
+    drives = [drive(number) for number in range(7)]
+    assert "change=drain" in page("/drives", "en", *drives)
+    assert "change=drain" not in page("/drives", "en", *drives[:6])
+    error = ConsoleError(409, "", "Add drives first.")
+    content = page(f"/drives/plan?change=drain&drive={0:032x}", "en", *drives, plan_error=error)
+    assert "Add drives first." in content
+    assert "/mnt/d6" in content

@@ -70,7 +70,7 @@ def last_known(number: int, path: str = "/d", **values: Any) -> DriveStatus:
     ],
 )
 def test_available_actions_for_a_cluster_drive(drive: dict[str, Any], changes: list[str]) -> None:
-    (machine,) = group_by_machine(drive_list(drive))
+    (machine,) = group_by_machine(drive_list(drive, *[{}] * 6))
     assert [action.change for action in machine.drives[0].actions] == changes
 
 
@@ -84,8 +84,10 @@ def test_new_drive_can_replace_an_offline_one() -> None:
 
 def test_lost_drive_on_a_single_machine_is_replaced_in_place() -> None:
     gone = {"condition": "missing", "host": "", "zone": ""}
-    (machine,) = group_by_machine(drive_list(gone, {**gone, "condition": "up"}, is_cluster=False))
-    changes = [[action.change for action in drive.actions] for drive in machine.drives]
+    (machine,) = group_by_machine(
+        drive_list(gone, *[{**gone, "condition": "up"}] * 6, is_cluster=False)
+    )
+    changes = [[action.change for action in drive.actions] for drive in machine.drives[:2]]
     assert changes == [["adopt", "out"], ["drain", "lose"]]
     assert machine.actions == ()
     made_here = [last_known(0, made_here=True)]

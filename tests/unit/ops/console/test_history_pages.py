@@ -34,10 +34,10 @@ def page(address, responses):
     return render_page(address, msgspec.to_builtins(by_path))
 
 
-def history_page(slots, cursor=None, rewinds=()):
+def history_page(slots, cursor=None, rewinds=(), snapshots=()):
     history = BucketHistoryView("b", 86_400, 1, NOW_US, 0, 0, 0, is_being_deleted=False)
     responses = {"history": history, "activity": ActivityPage(slots, cursor)}
-    return page("/history?bucket=b", {**responses, "snapshots": [], "rewinds": rewinds})
+    return page("/history?bucket=b", {**responses, "snapshots": snapshots, "rewinds": rewinds})
 
 
 @pytest.mark.parametrize("cursor", [None, "more"])
@@ -165,3 +165,8 @@ def test_history_page_links_to_the_results_of_rewinds():
     text = history_page([], rewinds=[replace(DONE, totals=RewindTotals(over_quota=1))])
     assert "/history/rewind?bucket=b&amp;id=1" in text
     assert "is incomplete" in text
+
+
+def test_the_snapshot_table_has_a_heading():
+    snapshot = {"bucket": "b", "name": "nightly", "created_us": NOW_US, "s3_bucket": ""}
+    assert "Snapshots NameCreated" in history_page([], snapshots=[snapshot])

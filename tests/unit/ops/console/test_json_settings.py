@@ -110,6 +110,7 @@ def test_other_settings_convert_to_the_xml_of_their_forms(
         ("cors", '[\n{"ID": "a",}]', "Line 2, column 11"),
         ("lifecycle", '{"rules": []}', 'Did you mean "Rules"?'),
         ("lifecycle", '{"TransitionDefaultMinimumObjectSize": "a\\nb"}', "Expected one of"),
+        ("lifecycle", '[{"Status": "enabled"}]', 'Rules[0].Status: Expected one of'),
         ("website", "[]", "Expected a JSON object"),
         pytest.param("cors", "[" * 500_000, "nested", id="deep"),
     ],
