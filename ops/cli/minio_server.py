@@ -32,7 +32,7 @@ def server(
             "--address",
             "--port",
             metavar="[HOST]:PORT",
-            help="Address of the S3 port (default: port 9000 on all IPv4 addresses).",
+            help="Address of the S3 port (default: port 9000 on all addresses).",
         ),
     ] = "",
     console_address: Annotated[

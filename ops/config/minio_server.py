@@ -6,6 +6,8 @@ Sources: `minio server --help`, and the variables of Bitnami's MinIO image.
 import logging
 import os
 import re
+import shutil
+import socket
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -36,6 +38,8 @@ _KEY_VARIABLES: Final = (
     ("MINIO_ACCESS_KEY", "MINIO_SECRET_KEY"),
 )
 _STORE_DIRECTORY_PATTERN: Final = re.compile(r"metadata|run|drive[0-9]*")
+_SMALL_VOLUME_BYTES: Final = 128 << 20
+"""Below this size, a drive's usual reserve would leave little or no room for objects."""
 _TRUE_VALUES: Final = ("on", "yes", "true", "1")
 
 _log = logging.getLogger("ostraka.config")
@@ -95,11 +99,13 @@ def translate_minio_server(
             DriveSetting(str(each / "drive"), may_adopt=False) for each in directories if is_spread
         ),
         key_on_drives=is_spread,
+        is_dual_stack=not bind and socket.has_dualstack_ipv6(),
+        has_small_reserve=any(map(_is_on_small_volume, directories)),
         console_port=console_port,
         public_endpoint=public_endpoint,
         initial_buckets=_collect_buckets(arguments.buckets, variables, directories),
         gateway=GatewayConfig(
-            bind=bind,
+            bind=bind or _ALL_ADDRESSES,
             port=port,
             admin_port=arguments.admin_port,
             region=region or "us-east-1",
@@ -141,6 +147,14 @@ def create_drive_directories(config: ServeConfig) -> None:
             path.mkdir(parents=True, exist_ok=True)
         except OSError as error:
             raise ConfigError(f"{path} cannot be created: {error.strerror}") from None
+
+
+def _is_on_small_volume(path: Path) -> bool:
+    existing = next(each for each in (path, *path.parents) if os.path.exists(each))
+    try:
+        return shutil.disk_usage(existing).total < _SMALL_VOLUME_BYTES
+    except OSError:  # the start of the store reports a directory that it cannot use
+        return False
 
 
 def _is_store(directory: Path) -> bool:
@@ -200,7 +214,7 @@ def _find_directories(given: Sequence[str], variables: MinioVariables) -> list[P
 def _parse_addresses(
     arguments: MinioArguments, variables: MinioVariables
 ) -> tuple[str, int, int | None]:
-    """Return the address to listen on, the S3 port, and the console's port if there is one."""
+    """Return the host ("" for all), the S3 port, and the console's port if there is one."""
     address = variables.get("MINIO_ADDRESS", "MINIO_API_PORT_NUMBER")
     host, port = _parse_address("--address", arguments.address or address or ":9000")
     console = variables.get("MINIO_CONSOLE_ADDRESS", "MINIO_CONSOLE_PORT_NUMBER")
@@ -209,10 +223,10 @@ def _parse_addresses(
     if not variables.is_on("MINIO_BROWSER", default=True) or not console:
         return host, port, None
     console_host, console_port = _parse_address("--console-address", console)
-    if console_host not in (host, _ALL_ADDRESSES):
+    if console_host not in ("", host, _ALL_ADDRESSES):
         raise ConfigError(
             f"--console-address names {console_host}, but all ports listen on the host of "
-            f"--address, {host}. Use the same host in both"
+            f"--address, {host or _ALL_ADDRESSES}. Use the same host in both"
         )
     return host, port, console_port
 
@@ -220,7 +234,7 @@ def _parse_addresses(
 def _parse_address(option: str, text: str) -> tuple[str, int]:
     if (address := _ADDRESS_PATTERN.fullmatch(text)) is None:
         raise ConfigError(f"{option} must be like :9000 or 127.0.0.1:9000, not {text!r}")
-    return address[1] or address[2] or _ALL_ADDRESSES, int(address[3])
+    return address[1] or address[2] or "", int(address[3])
 
 
 def _find_certificate(

@@ -93,9 +93,20 @@ def describe_minio_conflict(path: Path) -> str | None:
         return None
     real = Path(os.path.realpath(path))
     for directory in (real,) if real.name.startswith(".") else (real, real.parent):
-        if os.path.lexists(directory / MINIO_MARKER):
+        marker = directory / MINIO_MARKER
+        if os.path.lexists(marker) and not _has_only_empty_buckets(marker):
             return minio_data_message(str(directory))
     return None
+
+
+def _has_only_empty_buckets(marker: Path) -> bool:
+    """Return whether a script ran `mkdir -p .minio.sys/buckets/…`, and MinIO never started there."""
+    try:
+        return os.listdir(marker) == ["buckets"] and not any(
+            os.listdir(bucket) for bucket in (marker / "buckets").iterdir()
+        )
+    except OSError:  # a file or an unreadable directory may be MinIO's
+        return False
 
 
 def find_missing_mount(path: Path, filesystems: Path = FSTAB) -> str | None:

@@ -84,6 +84,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     cluster_id: bytes = b""
     cluster_key: bytes
     is_new: bool = False
+    has_small_reserve: bool = False
     is_sandbox: bool = False
     drives: list[DriveEntry] = []
     scheme: tuple[int, int] | None = None

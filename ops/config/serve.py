@@ -54,6 +54,10 @@ class ServeConfig:
     sign_in: SignInSettings | None = None
     key_on_drives: bool = False
     initial_buckets: tuple[InitialBucket, ...] = ()
+    is_dual_stack: bool = False
+    """Whether ports on all IPv4 addresses also accept IPv6."""
+    has_small_reserve: bool = False
+    """Whether drives keep only a few MiB free, as a container's tmpfs may be very small."""
     is_sandbox: bool = False
     """Whether the store has test controls. Only `ostraka sandbox` sets this."""
     cluster_key: bytes | None = field(default=None, repr=False)

@@ -1,12 +1,14 @@
-"""`python -m ops.processes.liveness [PORT | --ready]`: exits with 0 if the local store is live.
+"""`python -m ops.processes.liveness [PORT | --ready | --wait]`: exits with 0 if the store is live.
 
 This is the container image's health check, which knows neither the store's ports nor whether they
-use TLS. PORT names the admin port. With `--ready`, reads and writes must work.
+use TLS. PORT names the admin port. With `--ready`, reads and writes must work. `--wait` repeats
+that check until it passes.
 """
 
 import http.client
 import ssl
 import sys
+import time
 from contextlib import closing
 from typing import Final
 from urllib.parse import urlsplit
@@ -15,6 +17,7 @@ from ops.store.running_store import find_running_stores, read_ports
 
 HOST: Final = "127.0.0.1"
 TIMEOUT_SECONDS: Final = 4.0
+_RETRY_SECONDS: Final = 0.25
 _LIVE_PATH: Final = "/health/live"
 _READY_PATH: Final = "/minio/health/cluster"
 
@@ -27,6 +30,15 @@ def check_store(*, must_be_ready: bool) -> bool:
         url = urlsplit(urls.s3_url if must_be_ready else urls.admin_url)
         host, port = url.hostname or host, url.port or port
     return is_live(port, host, _READY_PATH if must_be_ready else _LIVE_PATH)
+
+
+def wait_until_ready() -> None:
+    """Return once the local store serves reads and writes. Like `mc ready`, never give up."""
+    if not check_store(must_be_ready=True):
+        sys.stderr.write("Waiting for the store in this container\n")
+        while not check_store(must_be_ready=True):
+            time.sleep(_RETRY_SECONDS)
+    sys.stdout.write("The cluster is ready\n")
 
 
 def is_live(port: int, host: str = HOST, path: str = _LIVE_PATH) -> bool:
@@ -55,6 +67,9 @@ def is_live(port: int, host: str = HOST, path: str = _LIVE_PATH) -> bool:
 
 if __name__ == "__main__":
     argument = sys.argv[1] if sys.argv[1:] else ""
+    if argument == "--wait":
+        wait_until_ready()
+        sys.exit()
     if argument.isdigit():
         sys.exit(not is_live(int(argument)))
     sys.exit(not check_store(must_be_ready=argument == "--ready"))

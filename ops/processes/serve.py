@@ -62,7 +62,7 @@ def run_store(
     def check_scheme_and_listen(drive_count: int) -> None:
         nonlocal ports
         choose_scheme(config.scheme, drive_count)
-        ports = ListeningPorts(config.gateway, config.console_port)
+        ports = ListeningPorts(config.gateway, config.console_port, dual_stack=config.is_dual_stack)
 
     try:
         directory = open_directory(
@@ -203,6 +203,7 @@ def _storage_settings(
         run=_short_socket_directory(directory),
         cluster_id=directory.cluster_id,
         is_new=directory.is_new,
+        has_small_reserve=config.has_small_reserve,
         is_sandbox=config.is_sandbox,
         drives=drive_entries(directory.drives),
         scheme=(config.scheme.k, config.scheme.m) if config.scheme else None,

@@ -2,6 +2,7 @@
 
 import os
 import socket
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -36,13 +37,16 @@ class ListeningPorts:
     ports are disabled.
     """
 
-    def __init__(self, config: GatewayConfig, console_port: int | None = None) -> None:
+    def __init__(
+        self, config: GatewayConfig, console_port: int | None = None, *, dual_stack: bool = False
+    ) -> None:
         """Open the ports. Raises ConfigError.
 
         A socket from systemd that no option enables is an error, because its clients would wait
         forever.
         """
         self._bind = config.bind
+        self._dual_stack = dual_stack
         self._passed = take_systemd_sockets(os.environ, (S3, ADMIN, WEBSITES, CONSOLE))
         self._for_clients: list[socket.socket] = []
         self._opened: list[socket.socket] = []
@@ -68,7 +72,7 @@ class ListeningPorts:
         if given is not None:
             return [given, *(given.dup() for _ in range(1, count))]
         try:
-            opened = listening_sockets(self._bind, port, count)
+            opened = listening_sockets(self._bind, port, count, dual_stack=self._dual_stack)
         except OSError as error:
             for earlier in self._opened:
                 earlier.close()
@@ -123,24 +127,27 @@ def listening_socket(host: str, port: int) -> socket.socket:
     return _listen(_bind(host, port, reuse_port=False))
 
 
-def listening_sockets(host: str, port: int, count: int) -> list[socket.socket]:
+def listening_sockets(
+    host: str, port: int, count: int, *, dual_stack: bool = False
+) -> list[socket.socket]:
     """Return `count` sockets on one port, among which the kernel spreads connections. Raises
     OSError.
 
     The first socket gets SO_REUSEPORT only after it is bound. Otherwise a second store could join
     the port unnoticed and receive half of the connections.
     """
-    first = _bind(host, port, reuse_port=False)
+    bind = partial(_bind, host, dual_stack=dual_stack)
+    first = bind(port, reuse_port=False)
     is_shared = try_share_port(first)
     _listen(first)
     if not is_shared:  # the workers then accept from one queue
         return [first, *(first.dup() for _ in range(1, count))]
     port = first.getsockname()[1]
-    return [first, *(_listen(_bind(host, port, reuse_port=True)) for _ in range(1, count))]
+    return [first, *(_listen(bind(port, reuse_port=True)) for _ in range(1, count))]
 
 
-def _bind(host: str, port: int, *, reuse_port: bool) -> socket.socket:
-    is_dual_stack = listens_on_both_families(host)
+def _bind(host: str, port: int, *, reuse_port: bool, dual_stack: bool = False) -> socket.socket:
+    is_dual_stack = dual_stack or listens_on_both_families(host)
     if is_dual_stack:
         host = "::"
     family = socket.AF_INET6 if ":" in host else socket.AF_INET

@@ -129,6 +129,7 @@ def _run_store(config: SandboxConfig, directory: Path, urls: int) -> int:
         drives=default_drives(path, 1),
         gateway=config.gateway,
         initial_buckets=config.buckets,
+        has_small_reserve=True,
         is_sandbox=True,
     )
 

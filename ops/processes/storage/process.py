@@ -306,7 +306,7 @@ def _node_config(
         else 0,
         admission=admission,
     )
-    if settings.is_sandbox:  # a container's /tmp may be smaller than the usual reserve
+    if settings.has_small_reserve:
         config = replace(config, reserve_bytes=4 << 20, reserve_file_size_bytes=256 << 10)
     return config
 

@@ -3,9 +3,12 @@
 import os
 import re
 import shutil
+import socket
+import subprocess
 import urllib.error
 import urllib.request
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
@@ -20,12 +23,12 @@ ADDRESS = ("--address", "127.0.0.1:0")
 
 
 @contextmanager
-def running(directory, *words, **variables):
+def running(directory, *words, address=ADDRESS, **variables):
     """Run a command, wait for MinIO's log line, and yield the store and a client."""
     store = StoreProcess(directory)
     store._stdout, output = os.pipe()
     environment = {**CLEAN_ENVIRONMENT, "HOME": str(directory), **variables}
-    store.process = warm_start.start([*words, *ADDRESS], environment, output, output)
+    store.process = warm_start.start([*words, *address], environment, output, output)
     os.close(output)
     try:
         while not (ready := re.search(r"^API: (\S+)\n", store.output, re.MULTILINE)):
@@ -64,6 +67,7 @@ def test_a_stop_before_all_processes_are_ready_is_not_a_failure(tmp_path):
 
 def test_a_typical_compose_service_works(tmp_path, monkeypatch):
     (tmp_path / "by-mkdir").mkdir()
+    (tmp_path / ".minio.sys/buckets/by-mkdir").mkdir(parents=True)
     words = ("minio", "server", "--quiet", str(tmp_path), "--console-address", ":0")
     buckets = "open:download;closed:private"
     with running(tmp_path, *words, **KEYS, MINIO_DEFAULT_BUCKETS=buckets) as (store, s3):
@@ -74,6 +78,7 @@ def test_a_typical_compose_service_works(tmp_path, monkeypatch):
             assert status_of(f"{store.endpoint}/{bucket}/key") == status
         for check in ("live", "ready", "cluster"):
             assert status_of(f"{store.endpoint}/minio/health/{check}") == 200
+            assert status_of(store._announced(r"^console (\S+)") + f"/minio/health/{check}") == 200
         assert status_of(store._announced(r"^console (\S+)")) == 200
         assert "minio123" not in store.output
 
@@ -101,3 +106,38 @@ def test_several_directories_survive_the_loss_of_the_first(tmp_path):
     shutil.rmtree(tmp_path / "data1")
     with running(tmp_path / "data1", *words) as (store, s3):
         assert s3.get_object(Bucket="pots", Key="key")["Body"].read() == body
+
+
+@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")
+def test_an_address_without_a_host_accepts_ipv4_and_ipv6(tmp_path):
+    with running(tmp_path, "server", str(tmp_path), address=("--address", ":0")) as (store, _):
+        for host in ("127.0.0.1", "[::1]"):
+            assert (
+                status_of(f"{store.endpoint.replace('127.0.0.1', host)}/minio/health/live") == 200
+            )
+
+
+def test_mc_ready_waits_and_accepts_global_options(tmp_path, monkeypatch):
+    (tmp_path / "python").write_text('#!/bin/sh\necho "$3"')
+    (tmp_path / "python").chmod(0o700)
+    script = Path(__file__).parents[3] / "ops/packaging/image/mc"
+    for line, expected in {
+        "ready local": (0, "--wait"),
+        "--insecure -C dir ready local": (0, "--wait"),
+        "ping local --count 1": (0, ""),
+        "ping local -x": (0, "--wait"),
+        "mb ready": (2, ""),
+        "-C": (2, ""),
+    }.items():
+        done = subprocess.run(
+            [script, *line.split()],
+            env={"PATH": str(tmp_path)},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert (done.returncode, done.stdout.strip()) == expected, line
+    results = [True, False, False]
+    monkeypatch.setattr(liveness, "check_store", lambda must_be_ready: results.pop())
+    liveness.wait_until_ready()
+    assert not results

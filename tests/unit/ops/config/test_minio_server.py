@@ -1,5 +1,7 @@
 """MinIO's arguments and variables become the settings of `serve`, or a clear error."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from ops.config import minio_server
@@ -102,3 +104,18 @@ def test_a_directory_that_is_not_writable_is_reported_with_a_remedy(translate, m
     monkeypatch.setattr("os.access", lambda *_: False)
     with pytest.raises(ConfigError, match="user: root"):
         create_drive_directories(translate()[0])
+
+
+def test_only_a_small_volume_gets_a_small_reserve(translate, monkeypatch):
+    assert not translate()[0].has_small_reserve
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=64 << 20))
+    assert translate()[0].has_small_reserve
+
+
+@pytest.mark.parametrize("file", ["format.json", "buckets/.usage", "buckets/pots/policy.json"])
+def test_empty_bucket_directories_are_not_minios_data(translate, tmp_path, file):
+    (tmp_path / "data/.minio.sys/buckets/pots").mkdir(parents=True)
+    translate()
+    (tmp_path / "data/.minio.sys" / file).touch()
+    with pytest.raises(ConfigError, match="ostraka import"):
+        translate()
