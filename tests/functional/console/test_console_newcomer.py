@@ -99,7 +99,7 @@ def test_overview_explains_why_the_store_is_degraded(
     chromium.wait_for_text("What it means")
 
 
-def test_names_that_differ_only_in_spaces_look_different(
+def test_repeated_and_outer_spaces_in_names_are_visible(
     window: Browser, console: str, s3: Any, bucket: str
 ) -> None:
     keys = [" a b", "a  b", "a b", "a b "]

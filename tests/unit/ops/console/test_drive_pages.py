@@ -34,14 +34,9 @@ def inputs_of(drives, *, moving):
     return machine("".join(letters[d["state"], d["map_state"]] for d in drives), moving=moving)
 
 
-def page(
-    address: str,
-    language: str = "en",
-    *drives: dict[str, Any],
-    plan_error: ConsoleError | None = None,
-    **overrides: Any,
-) -> str:
+def page(address: str, language: str = "en", *drives: dict[str, Any], **overrides: Any) -> str:
     """Render a page as root, and return its text and links."""
+    plan_error = overrides.pop("plan_error", None)
     status = {"state": "ok", "tolerance": 2, "scheme": "4+2", "epoch": 0, "duties": {}, "moving": False,
               "repairs_pending": 0, "drives": drives, **overrides}  # fmt: skip
     status["health"] = document(inputs_of(drives, moving=status["moving"]))["health"]

@@ -187,7 +187,7 @@ def test_spaces_are_ignored_around_switches_but_not_in_the_password() -> None:
     assert (settings.uses_ldaps, settings.sync_seconds, settings.bind_password) == (False, 60, "a ")
 
 
-def test_the_warning_about_no_users_says_that_the_lookup_account_does_not_count() -> None:
+def test_the_warning_about_no_users_excludes_the_lookup_account() -> None:
     connection = Mock(sample=lambda *_: [Mock(dn="cn=lookup")])
     warnings = DirectoryLookups(connection, parse_settings(SETTINGS), NOW_MS).check_settings()
     assert warnings[0].startswith("apart from the lookup account, no entry")
