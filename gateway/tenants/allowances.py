@@ -48,6 +48,7 @@ class Allowance:
         self.demand = 0.0
         self.used_rate = 0.0
         """The tokens per second that were taken between the last two measurements."""
+        self._reported_rejections = 0
         self.rejected = 0
         """The number of requests that this limit rejected since the last measurement."""
         self.prepaid = 0
@@ -143,12 +144,18 @@ class Allowance:
         # A short first interval must not inflate a rate that is then published for a whole second.
         self.used_rate = max(self._taken, 0) / max(seconds, 1.0)
         self._add_usage(usage)
-        usage.rejected_requests += self.rejected
+        self.report_rejections(usage)
+        self._reported_rejections = 0
         usage.paced_seconds += self._paced_seconds
         self._paced_seconds = 0.0
         self._taken_before += self._taken
         self._measured_at, self._taken, self.rejected = now, 0, 0
         return bool(wanted or debt)
+
+    def report_rejections(self, usage: Usage) -> None:
+        """Add to `usage` the rejections that have not been reported yet."""
+        usage.rejected_requests += max(self.rejected - self._reported_rejections, 0)
+        self._reported_rejections = max(self.rejected, self._reported_rejections)
 
     def close(self) -> None:
         """Let all waiters continue, because the limit was removed."""

@@ -124,6 +124,7 @@ class TenantControl:
 
     def take_usage(self) -> UsageReport:
         """Return the usage since the previous call, and forget the tenants that are idle."""
+        self._limiter.report_rejections()
         report = UsageReport(limits=self._limiter.usage)
         self._limiter.usage = {}
         for tenant in self._tenants.values():

@@ -170,3 +170,10 @@ class RateLimiter:
     def measure(self) -> None:
         self.requests.measure(self.usage)
         self.bytes.measure(self.usage)
+
+    def report_rejections(self) -> None:
+        """Add the rejections since the last measurement to `usage`, as tenants count them at once."""
+        for subject, allowance in (*self.requests.in_use.items(), *self.bytes.in_use.items()):
+            if allowance.rejected:
+                usage = self.usage.setdefault(subject.removeprefix(OUTSIDERS), Usage())
+                allowance.report_rejections(usage)

@@ -72,3 +72,16 @@ def test_the_wait_is_bounded_when_the_limit_falls() -> None:
         assert await workers.serve(0, ALICE, waits=True)
 
     run_workers(1, scenario)
+
+
+def test_a_limit_reports_its_rejections_at_once_and_only_once() -> None:
+    async def scenario(workers: Workers) -> None:
+        await workers.set_limit("user", "alice", requests_per_second=1)
+        served = [await workers.serve(0, ALICE, use_bucket) for _ in range(10)]
+        assert not all(served)
+        for expected in (served.count(False), 0):
+            limits = workers.controls[0].take_usage().limits
+            assert sum(each.rejected_requests for each in limits.values()) == expected
+            await asyncio.sleep(3)
+
+    run_workers(1, scenario)
