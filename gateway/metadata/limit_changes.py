@@ -2,6 +2,8 @@
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from gateway.domain.quotas import QUOTA_MAX, Quota
 from gateway.metadata import keys
 from gateway.metadata.errors import BucketBusy, QuotaInvalid, TooMuchContention
@@ -77,6 +79,12 @@ async def change_settings(
             metadata, compare, Put(keys.STORE_SETTINGS, encode(new))
         ):
             return new
+
+
+async def turn_on_minio_compatibility(metadata: Metadata) -> None:
+    """Store the setting, and apply it in this process without waiting for the watch."""
+    await change_settings(metadata, lambda old: replace(old, minio_compatibility=True))
+    metadata.quotas.settings = replace(metadata.quotas.settings, minio_compatibility=True)
 
 
 def _build_quota_write(key: bytes, quota: Quota | None, name: str) -> Operation:

@@ -63,7 +63,7 @@ class AttachedRuns:
         if run is not None and connection is not None:
             run.connection = connection
             await require_task()
-            while not connection.has_client_closed():
+            while not (connection.has_client_closed() or self._context.stopping.is_set()):
                 await self._context.clock.sleep(_POLL_SECONDS)
         raise ClientDisconnected
 

@@ -11,6 +11,7 @@ import typer
 from ops.cli.option_groups import with_option_groups
 from ops.config.initial_buckets import BucketOption
 from ops.config.log_options import LogFormat, LogOptions
+from ops.config.minio_compatibility import MinioCompatibilityOption
 from ops.processes.output import configure_logging, is_json_log, print_status
 
 
@@ -57,6 +58,7 @@ def server(
         ),
     ] = None,
     bucket: BucketOption = None,
+    minio_compatibility: MinioCompatibilityOption = False,
     json: Annotated[bool, typer.Option("--json", help="The same as --log-format json.")] = False,
     _: Annotated[
         bool,
@@ -81,6 +83,7 @@ def server(
         directories or (), address, console_address, certs_dir, admin_port, bucket or ()
     )
     config, credentials = translate_minio_server(arguments, os.environ)
+    config = replace(config, minio_compatibility=minio_compatibility)
     create_drive_directories(config)
     # /minio/health/ready succeeds before the keeper is ready, so a stop may come that early.
     raise typer.Exit(run_store(config, credentials, _print_api_line, interrupted_status=0))

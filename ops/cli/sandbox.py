@@ -11,6 +11,7 @@ from ops.config.errors import ConfigError
 from ops.config.gateway import GatewayConfig
 from ops.config.initial_buckets import BucketOption, parse_initial_buckets
 from ops.config.log_options import LogOptions
+from ops.config.minio_compatibility import MinioCompatibilityOption
 from ops.config.port_options import Bind
 from ops.processes.output import configure_logging
 
@@ -26,6 +27,7 @@ def sandbox(
         ),
     ] = None,
     bucket: BucketOption = None,
+    minio_compatibility: MinioCompatibilityOption = False,
     shell: Annotated[
         bool,
         typer.Option(
@@ -70,5 +72,6 @@ def sandbox(
         buckets=parse_initial_buckets(bucket),
         owners=owners if shell else [*owners, find_owner(os.getpid())],
         is_detached=shell,
+        minio_compatibility=minio_compatibility,
     )
     raise typer.Exit(run_sandbox(config, command or ()))

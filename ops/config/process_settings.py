@@ -93,6 +93,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     less_redundancy: bool = False
     default_keep_seconds: int | None = None
+    minio_compatibility: bool = False
     initial_buckets: tuple[InitialBucket, ...] = ()
     """The buckets that a worker creates at its first start, if they are missing."""
     region: str = ""

@@ -53,6 +53,7 @@ class ServeConfig:
     public_endpoint: str = ""
     sign_in: SignInSettings | None = None
     key_on_drives: bool = False
+    minio_compatibility: bool = False
     initial_buckets: tuple[InitialBucket, ...] = ()
     is_dual_stack: bool = False
     """Whether ports on all IPv4 addresses also accept IPv6."""

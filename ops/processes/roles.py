@@ -106,7 +106,7 @@ def _load_main(role: str) -> RoleMain:
 def _run_role(settings: ProcessSettings, link: SupervisorLink) -> int:
     settings = msgspec.structs.replace(settings, status_fd=link.status_fd)
     if link.is_restart:  # a restarted worker must not bring back a deleted bucket
-        settings = msgspec.structs.replace(settings, initial_buckets=())
+        settings = msgspec.structs.replace(settings, initial_buckets=(), minio_compatibility=False)
         cluster_key = reread_cluster_key(settings.cluster_key_file, settings.cluster_key)
         settings = msgspec.structs.replace(settings, cluster_key=cluster_key)
     with load_role(settings.role)(settings) as main:

@@ -208,6 +208,7 @@ def _storage_settings(
         drives=drive_entries(directory.drives),
         scheme=(config.scheme.k, config.scheme.m) if config.scheme else None,
         less_redundancy=config.less_redundancy,
+        minio_compatibility=config.minio_compatibility,
         initial_buckets=config.initial_buckets,
         root_access_key=credentials.access_key,
         root_secret_key=str(credentials.secret_key),

@@ -20,6 +20,7 @@ from gateway.http.request_watch import RequestTraceCollector, TracePoll
 from gateway.http.server import serve_http
 from gateway.http.settings import HttpSettings
 from gateway.http.trusted_proxies import TrustedProxies
+from gateway.metadata.limit_changes import turn_on_minio_compatibility
 from gateway.metrics import DriveReads, RequestCounts
 from gateway.operations.registry import OPERATIONS
 from gateway.s3.checksums import describe_md5_implementation
@@ -72,6 +73,8 @@ async def run_worker(
         None if clients.relays is None else clients.relays.shared,
     )
     tenants.on_caller = clients.metadata.key_uses.note
+    if settings.minio_compatibility:
+        await turn_on_minio_compatibility(clients.metadata)
     if settings.initial_buckets:
         await create_initial_buckets(settings, clients, context)
     gateway = Gateway(context, OPERATIONS, domains=settings.domains, counts=counts)

@@ -44,6 +44,7 @@ class SandboxConfig:
     credentials: Credentials
     buckets: tuple[InitialBucket, ...]
     owners: Sequence[OwnerProcess]
+    minio_compatibility: bool
     is_detached: bool
     """Whether the store outlives the command, and so must not keep its standard error open."""
 
@@ -128,6 +129,7 @@ def _run_store(config: SandboxConfig, directory: Path, urls: int) -> int:
         directory=path,
         drives=default_drives(path, 1),
         gateway=config.gateway,
+        minio_compatibility=config.minio_compatibility,
         initial_buckets=config.buckets,
         has_small_reserve=True,
         is_sandbox=True,

@@ -81,13 +81,15 @@ def test_a_typical_compose_service_works(tmp_path, monkeypatch):
             assert status_of(store._announced(r"^console (\S+)") + f"/minio/health/{check}") == 200
         assert status_of(store._announced(r"^console (\S+)")) == 200
         assert "minio123" not in store.output
+        assert status_of(f"{store.endpoint}/open//key") == 404
 
         monkeypatch.setattr(liveness, "find_running_stores", lambda: [tmp_path])
         assert liveness.check_store(must_be_ready=False)
         assert liveness.check_store(must_be_ready=True)
     assert not liveness.check_store(must_be_ready=False)
 
-    with running(tmp_path, "server", str(tmp_path), **KEYS) as (store, s3):
+    with running(tmp_path, "server", str(tmp_path), "--minio-compatibility", **KEYS) as (store, s3):
+        assert status_of(f"{store.endpoint}/open//key") == 200
         assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == names
         assert s3.get_object(Bucket="open", Key="key")["Body"].read() == b"clay"
 
