@@ -1,4 +1,4 @@
-"""Every promise of the manual is listed in contributing.md, with a test that `make faults` runs."""
+"""Every promise of the manual is listed in promises.md, with a test that `make faults` runs."""
 
 import os
 import re

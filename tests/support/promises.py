@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.skips import is_ci
 
-TABLE_PAGE = Path(__file__).parents[2] / "ops" / "docs" / "contributing.md"
+TABLE_PAGE = Path(__file__).parents[2] / "ops" / "docs" / "promises.md"
 
 
 def section(page: Path, heading: str) -> str:

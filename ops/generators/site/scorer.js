@@ -9,7 +9,7 @@ var Scorer = {
       .replaceAll("disk", "drive"); // the word that titles use
     const stems = splitQuery(query).map((word) => new Stemmer().stemWord(word));
     const inTitle = stems.filter((stem) => title.toLowerCase().includes(stem)).length;
-    if (/decisions|architecture|internals|contributing|benchmarks|CHANGELOG/.test(page)) {
+    if (/decisions|architecture|internals|contributing|common-changes|test-suites|kubernetes-tests|promises|releasing|benchmarks|CHANGELOG/.test(page)) {
       return score / 10;
     }
     return /configuration|metrics|helm/.test(page) ? score / 2 : score + 3 * inTitle;
