@@ -28,11 +28,6 @@ from ops.errors import convert_errors
 from ops.processes.output import configure_logging
 from placement.schemes import Scheme
 
-_UsageError: Final[type[Exception]] = next(
-    kind for kind in typer.BadParameter.__mro__ if kind.__name__ == "UsageError"
-)
-"""The exception for a command line that cannot be parsed. Typer has no public name for it."""
-
 _COMMANDS: Final = {
     "serve": "main:serve",
     "server": "minio_server:server",
@@ -317,7 +312,7 @@ def _parse_and_run(argv: Sequence[str]) -> int:
             _print_help(call.command)
             return 0 if call.wants_help else 2
         status = parser(call.argv, prog_name="ostraka", standalone_mode=False)
-    except _UsageError as error:
+    except typer.TyperException as error:  # the command line cannot be parsed
         from ops.cli.usage.hints import explain_usage_error
 
         typer.echo(f"ostraka: {explain_usage_error(command_tree(), argv, error)}", err=True)

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from fastapi import Request
+from starlette.types import Message
 
 from gateway.metadata.errors import SessionExpired
 from gateway.metadata.identities.accounts import Identity
@@ -99,9 +100,17 @@ async def read_body(request: Request, limit_bytes: int) -> bytes:
         if len(received) > limit_bytes:
             message = f"The request body is larger than {limit_bytes} bytes."
             raise AdminError(413, "EntityTooLarge", message, "body_too_large", most=limit_bytes)
-    body = bytes(received)
-    request._body = body  # noqa: SLF001 - Starlette's cache, from which FastAPI reads the body
-    return body
+    return bytes(received)
+
+
+def replay_body(request: Request, body: bytes) -> Request:
+    """Return a request with the same state, from which the consumed body can be read again."""
+    pending: list[Message] = [{"type": "http.request", "body": body}]
+
+    async def receive() -> Message:
+        return pending.pop() if pending else await request.receive()
+
+    return Request(request.scope, receive)
 
 
 def require_signed_body(signed_sha256: str, body: bytes) -> None:

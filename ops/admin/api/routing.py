@@ -21,6 +21,7 @@ from ops.admin.api.auth import (
     AdminCaller,
     authenticate,
     read_body,
+    replay_body,
     require_signed_body,
 )
 from ops.admin.api.observers import OBSERVER_ROUTES, observer_denied
@@ -140,7 +141,7 @@ class SignedRoute(APIRoute):
             request.state.caller, request.state.requester = caller, caller.name
             if not is_administrator and (request.method, self.path) not in OBSERVER_ROUTES:
                 raise observer_denied()
-            return await handle(request)
+            return await handle(replay_body(request, body))
 
         return handle_signed
 

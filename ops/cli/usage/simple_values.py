@@ -1,7 +1,8 @@
 """Converts the simplest values on a command line without typer.
 
 Typer imports pydantic for any conversion, even of a default, which takes a tenth of a store's
-start. It still converts all other values, and reports all errors.
+start. It still converts all other values, and reports all errors. Typer has no public way to avoid
+the import: a custom `parser` runs inside pydantic too, and the parameter classes cannot be chosen.
 """
 
 import functools
