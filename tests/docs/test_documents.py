@@ -14,6 +14,7 @@ import pytest
 from ops.cli.main import build_cli_parser
 from ops.config.environment import KNOWN_VARIABLES
 from ops.generators.reference.options import commands, describe_environment_variables
+from tests.support.promises import section, table_rows
 from tests.support.skips import require_program
 
 ROOT = Path(__file__).parents[2]
@@ -22,6 +23,7 @@ UNITS = sorted((DOCS / "systemd").glob("ostraka*.service"))
 PAGES = sorted(
     [
         *(ROOT / name for name in ("README.md", "helm/ostraka/README.md")),
+        *(ROOT / name for name in ("CONTRIBUTING.md", "SECURITY.md", "ops/README.md")),
         *(ROOT / "ops").glob("*/*.md"),
     ]
 )
@@ -206,3 +208,23 @@ def test_the_table_of_failure_domains_adds_up() -> None:
         hosts, *borne = map(int, row)
         for (k, m), documented in zip(((2, 1), (4, 2), (8, 3), (10, 4)), borne, strict=True):
             assert documented == m // -(-(k + m) // hosts), (hosts, k, m)
+
+
+def test_the_readme_gives_the_ratios_of_both_measured_hosts() -> None:
+    def cases(heading: str) -> dict[str, list[str]]:
+        return {row[0]: row for row in table_rows(section(DOCS / "performance.md", heading))}
+
+    rows = table_rows(section(ROOT / "README.md", "Performance"))
+    assert rows
+    for case, store, one, three in rows:
+        offset = ("MinIO", "Garage").index(store)
+        for shown, heading, column in ((one, "One machine", 1), (three, "Three machines", 4)):
+            epyc = cases(heading)[case][2 + offset].split()[0]
+            xeon = cases("Other hosts")[case][column + offset]
+            assert shown.split("–") == sorted({epyc, xeon}, key=float), (case, store, heading)
+
+
+def test_the_readme_of_ops_lists_each_directory_once() -> None:
+    listed = re.findall(r"`(\w+)/`", (ROOT / "ops/README.md").read_text())
+    files = (path.relative_to(ROOT / "ops") for path in ROOT.glob("ops/*/**/*.*"))
+    assert sorted(listed) == sorted({f.parts[0] for f in files if "__pycache__" not in f.parts})
