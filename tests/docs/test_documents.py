@@ -218,10 +218,10 @@ def test_the_readme_gives_the_ratios_of_both_measured_hosts() -> None:
     assert rows
     for case, store, one, three in rows:
         offset = ("MinIO", "Garage").index(store)
-        for shown, heading, column in ((one, "One machine", 1), (three, "Three machines", 4)):
+        for ratios, heading, column in ((one, "One machine", 1), (three, "Three machines", 4)):
             epyc = cases(heading)[case][2 + offset].split()[0]
             xeon = cases("Other hosts")[case][column + offset]
-            assert shown.split("–") == sorted({epyc, xeon}, key=float), (case, store, heading)
+            assert ratios.split("–") == sorted({epyc, xeon}, key=float), (case, store, heading)
 
 
 def test_the_readme_of_ops_lists_each_directory_once() -> None:

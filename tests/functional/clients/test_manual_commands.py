@@ -22,7 +22,7 @@ from tests.support.waiting import eventually
 ROOT = Path(__file__).parents[3]
 PROGRAMS = Path(sys.executable).parent
 BASH = ("bash", "-eo", "pipefail", "-c")
-FIRST_SCREEN_LINES = 26
+FIRST_SCREEN_LINES = 28
 
 pytestmark = pytest.mark.slow
 
