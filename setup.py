@@ -1,6 +1,7 @@
 """Keeps the files of earlier builds out of an installation. `pyproject.toml` has all other settings."""
 
 import shutil
+import sys
 from pathlib import Path
 
 from setuptools import setup
@@ -17,4 +18,6 @@ class CleanBuild(build):
         super().run()
 
 
+if sys.platform != "linux":  # before pip tries to build the dependencies
+    sys.exit("Ostraka runs only on Linux, so use a container or a virtual machine.")
 setup(cmdclass={"build": CleanBuild})

@@ -162,6 +162,7 @@ def test_every_alert_has_a_runbook_and_every_runbook_an_alert() -> None:
 
 def test_metrics_that_runbooks_and_documents_name_exist() -> None:
     series = {name for family in FAMILIES.values() for name in family.samples} | set(FAMILIES)
+    series |= {"ostraka_variables", "ostraka_services"}  # the pytest plugin's settings
     for path in [*RUNBOOKS.glob("*.md"), *pages.DOCS.glob("*.md")]:
         for name in re.findall(r"\bostraka_[a-z_]+[a-z]", path.read_text()):
             assert name in series or hasattr(plugin, name), (path.name, name)  # or a fixture
