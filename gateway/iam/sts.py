@@ -245,7 +245,7 @@ async def _issue_minio_session(call: ActionCall) -> ActionResult:
     return {"Credentials": credentials_element(session)}
 
 
-async def _asks_for_own_rights(call: ActionCall) -> bool:
+async def _requests_own_rights(call: ActionCall) -> bool:
     """Return whether an AssumeRole names no role. By default, no typo may hand out root's rights."""
     principal, arn = call.principal, call.form.get("RoleArn") or ""
     is_placeholder = iam.parse_role_arn(arn) is None
@@ -263,7 +263,7 @@ async def _assume_role(call: ActionCall) -> ActionResult:
     )
     if principal.ldap is not None:  # a role's session would outlast the user's removal
         raise IamError(IamErrorCode.ACCESS_DENIED, "LDAP users cannot assume roles.")
-    if await _asks_for_own_rights(call):
+    if await _requests_own_rights(call):
         return await _issue_minio_session(call)
     arn = form.required("RoleArn", length_max=2048, length_min=20)
     name, policy = session_name(call), pack_session_policy(call)

@@ -26,7 +26,7 @@ SLICE_BYTES_MAX: Final = 4 << 20
 WAITING_BODIES_MAX: Final = 128
 """The room for bodies that wait for one limit in one worker. Their tenants have equal parts."""
 WAITING_REQUESTS_MAX = 128
-"""The same for requests that wait for a limit on requests."""
+"""The room for requests that wait for one limit in one worker."""
 TURN_SECONDS_MAX: Final = 10.0
 """The room is smaller if a turn for every waiter would take longer, because clients would time out."""
 _TIMER_SECONDS_MIN: Final = 0.002

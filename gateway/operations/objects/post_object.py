@@ -130,8 +130,8 @@ async def _post_object(context: Context, request: S3Request) -> S3Response:
     minimum, maximum = size_range or (0, OBJECT_SIZE_BYTES_MAX)
     file.bounds = (minimum, min(maximum, OBJECT_SIZE_BYTES_MAX))
 
-    look_up = partial(context.metadata.lookup, bucket, key, principal)
-    entry, previous = await (request.throttle.run(look_up) if request.throttle else look_up())
+    lookup = partial(context.metadata.lookup, bucket, key, principal)
+    entry, previous = await (request.throttle.run(lookup) if request.throttle else lookup())
     upload = ObjectWrite(
         entry,
         previous,
