@@ -15,7 +15,7 @@ import msgspec
 from gateway.access.authorization import access_denied
 from gateway.app import Gateway
 from gateway.context import Context
-from gateway.domain.encryption import DEFAULT_KMS_KEY
+from gateway.domain.encryption import DEFAULT_KMS_KEY, EncryptionError, parse_key_id
 from gateway.http.message import Application, HttpRequest
 from gateway.kms.interface import KeyExists, KeyIdInvalid
 from gateway.kms.ring import KeyRing
@@ -88,8 +88,8 @@ class _ControlHandlers:
     async def _create_key(self, arguments: _KeyArguments, _: object) -> object:
         try:
             with contextlib.suppress(KeyExists):  # all runs share the master keys
-                await self._keys.create(arguments.key)
-        except KeyIdInvalid as error:
+                await self._keys.create(parse_key_id(arguments.key))
+        except (EncryptionError, KeyIdInvalid) as error:
             raise invalid_value(str(error)) from None
         return {}
 
@@ -99,8 +99,16 @@ class _ControlHandlers:
         return await self._run_exclusively(partial(self._runs.detach, caller))
 
     async def _change_bucket(
-        self, action: Callable[[str], Awaitable[None]], arguments: _BucketArguments, _: object
+        self,
+        action: Callable[[str], Awaitable[None]],
+        arguments: _BucketArguments,
+        caller: FaultOwner | None,
     ) -> object:
+        if caller and await self._resets.find_owner(arguments.bucket) not in (
+            "",
+            caller.account_id,
+        ):
+            raise access_denied()
         return await self._run_exclusively(partial(action, arguments.bucket))
 
     async def _run_exclusively(self, action: Callable[[], Awaitable[object]]) -> object:

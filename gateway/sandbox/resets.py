@@ -190,11 +190,11 @@ class BucketResetter:
         return found is not None
 
     async def find_owner(self, name: str) -> str:
-        """Return the ID of the account that owns a bucket, or "" if there is no such bucket."""
+        """Return the ID of the account that owns a bucket or else its snapshot, or "" for neither."""
         try:
             return (await self._metadata.buckets.read_unchecked(name)).record.owner
         except NoSuchBucket:
-            return ""
+            return self.snapshots[name].bucket.owner if name in self.snapshots else ""
 
     async def list_buckets(self, account_id: str) -> list[str]:
         """Return an account's buckets, including the deleted ones that have a snapshot."""

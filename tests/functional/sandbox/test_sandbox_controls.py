@@ -299,7 +299,8 @@ def test_the_default_kms_key_exists_and_other_keys_can_be_created(sandbox, s3, b
     put = {"Bucket": bucket, "Key": "a", "Body": b"clay", "ServerSideEncryption": "aws:kms"}
     assert error_of(s3.put_object, **put, SSEKMSKeyId="app")[0] == "KMS.NotFoundException"
     assert sandbox.create_key("app") == sandbox.create_key("app")
-    for key in ({}, {"SSEKMSKeyId": "alias/aws/s3"}, {"SSEKMSKeyId": "app"}):
+    arn = sandbox.create_key("arn:aws:kms:us-east-1:123456789012:key/1234")
+    for key in ({}, {"SSEKMSKeyId": arn}, {"SSEKMSKeyId": "alias/aws/s3"}, {"SSEKMSKeyId": "app"}):
         s3.put_object(**put, **key)
         found = s3.get_object(Bucket=bucket, Key="a")
         assert (found["ServerSideEncryption"], found["Body"].read()) == ("aws:kms", b"clay")
@@ -320,6 +321,9 @@ def test_attached_runs_have_their_own_faults_buckets_and_users(sandbox, s3, buck
         with attach_sandbox(f"{sandbox.endpoint}/", keys) as second:
             second.client("iam").create_user(UserName="ann")
             other = second.create_bucket()
+            for foreign in (own, bucket):
+                with pytest.raises(SandboxError, match="AccessDenied"):
+                    second.remove_bucket(foreign)
             assert [each["Name"] for each in second.client().list_buckets()["Buckets"]] == [other]
             second.faults.inject("AccessDenied", bucket=bucket)
             assert error_of(s3.list_objects_v2, Bucket=bucket) == ("AccessDenied", 403)
