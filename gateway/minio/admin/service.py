@@ -191,7 +191,8 @@ _ADVICE_BY_UNSUPPORTED_PATH: Final = {
 async def is_admin_request(context: Context, request: S3Request) -> bool:
     """Return whether a request below /minio is for the admin API, and not for a bucket of that name.
 
-    If there is such a bucket, only MinIO's admin clients get the API.
+    If there is such a bucket, other clients than MinIO's get only the API's changes, which must not
+    seem to succeed as writes of objects.
     """
     if "authorization" not in request.headers or not _ADMIN_PATH_PATTERN.fullmatch(
         request.key or ""
@@ -200,8 +201,13 @@ async def is_admin_request(context: Context, request: S3Request) -> bool:
     await require_task()
     if _ADMIN_USER_AGENT_PATTERN.match(request.headers.get("user-agent", "")):
         return True
+    if request.virtual_host:
+        return False
+    route = request.method, _admin_path(request)
+    if request.method != "GET" and (route in _ROUTES or route in _STORE_ROUTES):
+        return True
     (bucket,) = await context.metadata.metastore.get_many([keys.bucket(MINIO_BUCKET)])
-    return bucket is None and not request.virtual_host
+    return bucket is None
 
 
 def _audit_subject(request: S3Request) -> str:

@@ -11,14 +11,17 @@ import httpx
 import pytest
 
 from gateway.s3.dialect import Dialect
+from tests.functional.replication.test_replica_recovery import replicate
 from tests.functional.s3.test_rate_limits import make_public
 from tests.support import warm_start
 from tests.support.form_uploads import upload
 from tests.support.iam_clients import User, client_of, let_changes_arrive, session_clients
 from tests.support.minio_admin import allow, deny, policy
 from tests.support.minio_process import minio_server, needs_minio
+from tests.support.replicated_buckets import create_remote
 from tests.support.site_pair import linked, outcome, site_store
 from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 RETENTION = {
     "ObjectLockEnabled": "Enabled",
@@ -192,6 +195,29 @@ def test_policies_and_signatures_cover_the_key_that_is_accessed(
     )
     assert send("GET", plus.replace("a%2Bb", "a+b")).text == "a+b"
     assert send("GET", space.replace("a%20b", "a+b")).status_code == 403
+
+
+def test_copies_and_replicas_merge_no_keys(store: StoreProcess, s3: Any) -> None:
+    for name in ("origin", "merged"):
+        s3.create_bucket(Bucket=name, ObjectLockEnabledForBucket=True)
+    s3.put_object(Bucket="origin", Key="/a", Body=b"slash")
+    s3.put_object(Bucket="merged", Key="a", Body=b"plain")
+    turn_on(store)
+    for source, key in (("origin//a", "/a"), ("merged//a", "a"), ("merged/a", "/a")):
+        place = {"Bucket": "merged", "Key": key}
+        part = {"UploadId": s3.create_multipart_upload(**place)["UploadId"], "PartNumber": 1}
+        assert outcome(s3.upload_part_copy, **place, **part, CopySource=source) == "InvalidRequest"
+        assert (
+            outcome(s3.copy_object, **place, CopySource=source, MetadataDirective="REPLACE")
+            == "InvalidRequest"
+        )
+    s3.copy_object(Bucket="merged", Key="/a", CopySource="merged//a", MetadataDirective="REPLACE")
+    create_remote(store, "self", store.endpoint, store.credentials)
+    replicate(s3, "origin", "merged", "self")
+    eventually(
+        lambda: s3.head_object(Bucket="origin", Key="/a").get("ReplicationStatus") == "FAILED", 30
+    )
+    assert contents(s3, "merged") == {"a": b"plain"}
 
 
 def test_a_session_without_a_role_has_no_more_than_its_key(store: StoreProcess, s3: Any) -> None:

@@ -97,6 +97,7 @@ def test_any_client_reaches_the_admin_api_unless_a_bucket_has_its_path(
     s3.create_bucket(Bucket="minio")
     s3.put_object(Bucket="minio", Key="admin/v3/info", Body=b"object")
     assert signed(store, "GET", "/minio/admin/v3/info").text == "object"
+    assert signed(store, "DELETE", "/minio/admin/v3/remove-user?accessKey=nobody").is_error
     assert AdminApi(store.endpoint, *store.credentials)("GET", "info")["mode"] == "online"
 
 
