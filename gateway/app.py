@@ -24,7 +24,11 @@ from gateway.access.authorization import (
     check_anonymous_request,
     load_upload_for_authorization,
 )
-from gateway.access.caller_identity import get_session_token, look_up_identity
+from gateway.access.caller_identity import (
+    get_session_token,
+    is_identity_unchanged,
+    look_up_identity,
+)
 from gateway.context import Context
 from gateway.failures import convert_failure_to_s3_error
 from gateway.http.message import HttpRequest
@@ -156,7 +160,9 @@ class Gateway:
 
         operation = self._route(request, http)
         if tenants is not None and tenants.limits:
-            await _admit_caller(tenants, request, http, is_form=operation.authenticates_itself)
+            await _admit_caller(
+                self._context, tenants, request, http, is_form=operation.authenticates_itself
+            )
         if not operation.is_object_read:
             await require_task()
             if self._context.metadata.site_fence.seems_read_only:
@@ -326,7 +332,7 @@ class Gateway:
             if (tenants := self._tenants) is not None:
                 if (turn := tenants.enter(http, request.principal)) is not None:
                     await turn
-                await _admit_caller(tenants, request, http)
+                await _admit_caller(self._context, tenants, request, http)
             execute = partial(self._authorize_and_execute, operation, request, http, verified)
             return await execute_control_request(self._context, request, operation, execute)
         except ClientDisconnected:
@@ -426,10 +432,18 @@ class Gateway:
 
 
 async def _admit_caller(
-    tenants: TenantControl, request: S3Request, http: HttpRequest, *, is_form: bool = False
+    context: Context,
+    tenants: TenantControl,
+    request: S3Request,
+    http: HttpRequest,
+    *,
+    is_form: bool = False,
 ) -> None:
+    recheck = partial(
+        is_identity_unchanged, context.metadata, request.principal, get_session_token(request)
+    )
     try:
-        tenants.throttle(http, request.principal, is_form=is_form)
+        tenants.throttle(http, request.principal, is_form=is_form, recheck=recheck)
     except RateLimited as limited:
         await http.throttle.wait(limited)
     request.throttle, request.prefers_stream = http.throttle, http.prefers_stream

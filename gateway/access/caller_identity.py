@@ -3,7 +3,7 @@
 from gateway.metadata.identities.accounts import Identity
 from gateway.metadata.store import Metadata
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import S3Request
+from gateway.s3.message import Principal, S3Request
 
 
 def get_session_token(request: S3Request) -> str | None:
@@ -29,3 +29,13 @@ async def look_up_identity(metadata: Metadata, access_key: str, token: str | Non
     if identity is None:
         raise S3Error(ErrorCode.INVALID_TOKEN)
     return identity
+
+
+async def is_identity_unchanged(
+    metadata: Metadata, principal: Principal | None, token: str | None
+) -> bool:
+    """Return whether a caller still has the same rights. Raises the errors of `look_up_identity`."""
+    if principal is None:
+        return True
+    current, _ = await look_up_identity(metadata, principal.access_key, token)
+    return current == principal

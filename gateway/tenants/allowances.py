@@ -27,6 +27,8 @@ WAITING_BODIES_MAX: Final = 128
 """The room for bodies that wait for one limit in one worker. Their tenants have equal parts."""
 WAITING_REQUESTS_MAX = 128
 """The room for requests that wait for one limit in one worker."""
+_WAITING_REQUESTS_MIN: Final = 12
+"""The room for the ten connections of an SDK, even while a worker's share is still small."""
 TURN_SECONDS_MAX: Final = 10.0
 """The room is smaller if a turn for every waiter would take longer, because clients would time out."""
 _TIMER_SECONDS_MIN: Final = 0.002
@@ -78,9 +80,8 @@ class Allowance:
         return True
 
     def is_backlogged(self, tenant_id: str) -> bool:
-        return self.waiting.is_full_for(
-            tenant_id, min(WAITING_REQUESTS_MAX, TURN_SECONDS_MAX * self.rate)
-        )
+        room = max(TURN_SECONDS_MAX * self.rate, _WAITING_REQUESTS_MIN) if self.rate > 0 else 0
+        return self.waiting.is_full_for(tenant_id, min(WAITING_REQUESTS_MAX, room))
 
     async def acquire(self, tenant_id: str, amount: int, waiting_since: float) -> float:
         """Wait for tokens, and return the seconds spent waiting."""

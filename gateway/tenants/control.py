@@ -1,7 +1,7 @@
 """The request pipeline's entry to fair scheduling, rate limits and usage counts."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import msgspec
@@ -78,7 +78,12 @@ class TenantControl:
         return scheduler.enter(tenant, http)
 
     def throttle(
-        self, http: HttpRequest, principal: Principal | None, *, is_form: bool = False
+        self,
+        http: HttpRequest,
+        principal: Principal | None,
+        *,
+        is_form: bool = False,
+        recheck: Callable[[], Awaitable[bool]] | None = None,
     ) -> RequestThrottle | None:
         """Apply the caller's limits, and return the request's throttle if any limit may apply.
 
@@ -97,6 +102,7 @@ class TenantControl:
         if not http.bucket and principal is not None and principal.is_root:
             return None
         http.throttle = throttle = RequestThrottle(self._limiter, http.tenant, http.connection)
+        throttle.is_caller_unchanged = recheck
         if http.body.size_bytes != 0:
             http.body = PacedBody(http.body, throttle)
         if self._limiter.waiting_bodies > STREAM_ABOVE_WAITING_BODIES:

@@ -86,6 +86,7 @@ class RequestThrottle:
         "_limiter",
         "_reserved",
         "_waiting_since",
+        "is_caller_unchanged",
         "tenant",
     )
 
@@ -93,6 +94,8 @@ class RequestThrottle:
         self, limiter: RateLimiter, tenant: Tenant, connection: ClientConnection | None
     ) -> None:
         self.tenant = tenant
+        self.is_caller_unchanged: Callable[[], Awaitable[bool]] | None = None
+        """Checks after a wait that the caller still has the rights that were looked up."""
         self._connection = connection
         self._waiting_since: float | None = None
         """When a limit first delayed the request's data."""
@@ -158,6 +161,8 @@ class RequestThrottle:
             await require_task()
             await self._reserve(limited)
             self.require_waiting_client()
+            if self.is_caller_unchanged is not None and not await self.is_caller_unchanged():
+                raise limited
         except BaseException:
             self._give_back_requests(self._reserved)
             self._reserved = ()

@@ -87,3 +87,23 @@ def test_a_waiting_request_whose_client_has_left_does_not_run(
         set_limit(store, "clear", "user", alice.name)
     eventually(lambda: store.metrics()["ostraka_requests_inflight"] == 0, 30)
     assert s3.get_object(**place)["Body"].read() == b"small"
+
+
+@pytest.mark.parametrize("change", ["key", "policy", "another user"])
+def test_waiting_requests_lose_the_rights_that_are_revoked(
+    store: StoreProcess, iam: Any, bucket: str, alice: User, change: str
+) -> None:
+    client = alice.s3
+    set_limit(store, "set", "user", alice.name, "--requests", "1")
+    with ThreadPoolExecutor(10) as pool:
+        writes = [pool.submit(client.put_object, Bucket=bucket, Key=str(n)) for n in range(10)]
+        eventually(lambda: sum(each.done() for each in writes) >= 3, 30)
+        if change == "key":
+            iam.delete_access_key(UserName=alice.name, AccessKeyId=alice.key)
+        elif change == "policy":
+            iam.delete_user_policy(UserName=alice.name, PolicyName="all")
+        else:
+            iam.create_user(UserName="unrelated")
+        time.sleep(0.5)
+        set_limit(store, "clear", "user", alice.name)
+    assert any(each.exception() for each in writes) == (change != "another user")

@@ -49,7 +49,7 @@ def test_users_take_turns() -> None:
     run_workers(1, scenario)
 
 
-@pytest.mark.parametrize(("limit", "room"), [(2, 20), (100, WAITING_REQUESTS_MAX)])
+@pytest.mark.parametrize(("limit", "room"), [(1, 12), (2, 20), (100, WAITING_REQUESTS_MAX)])
 def test_the_queue_is_bounded_and_ends_with_its_limit(limit: int, room: int) -> None:
     async def scenario(workers: Workers) -> None:
         await workers.set_limit("user", "alice", requests_per_second=limit)
