@@ -266,6 +266,8 @@ class CatchUp:
         self, before: Checkpoint, histories: rules.Histories, absent: frozenset[DriveId]
     ) -> None:
         """Note the drives whose blobs since `before` must be checked. Raises CheckpointLost."""
+        if histories.keys() - before.drives.keys():
+            raise CheckpointLost("a drive has been added")
         if lost := rules.drives_that_lost_writes(before.drives, histories):
             raise CheckpointLost(
                 f"drive {min(lost).hex()} was restored to an earlier state, or its index was rebuilt"
