@@ -18,6 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ops.keeper.batches import chunks
+from ops.keeper.framework.layout import RangeLayout
 from ops.keeper.gc import orphan_rules, sweep_plan
 from ops.keeper.gc.orphan_findings import OrphanFindings
 from ops.keeper.gc.orphan_ledger import (
@@ -39,6 +40,7 @@ from ops.keeper.gc.sweep_listing import (
 )
 from ops.keeper.gc.sweep_plan import ScanUrgency, SweepPosition
 from ops.keeper.repair.placement_view import PlacementView
+from ops.keeper.repair.ranges.records import RangeRequest, post_requests
 from placement.ids import BlobId
 from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
@@ -52,6 +54,7 @@ NEW_SHARD_CHECK_SECONDS_MAX = 600.0
 BATCH_BLOBS = 500
 IDLE_SAVE_INTERVAL_MS = 300_000
 """While passes scan the whole store and find nothing, the state is saved at most this often."""
+_REQUESTED_PARTITIONS_MAX = 16
 
 log = logging.getLogger("ostraka.keeper.sweep")
 
@@ -170,7 +173,17 @@ class SweepPass:
             self._context.nodes, self._drives, self.drives_with_leftovers
         )
         record = SuspectRecord(checked_until_ms=self.state.checked_until_ms)
-        await self.findings.add_candidates(await self.search.find_candidates(shards), record)
+        candidates = await self.search.find_candidates(shards)
+        await self.findings.add_candidates(candidates, record)
+        # A surplus copy can appear after repair has passed, and no shard scan would see it.
+        if others := {each.shard.blob for each in shards}.difference(candidates):
+            placement = self._context.view().placement
+            partitions = sorted(set(map(placement.partition, others)))[:_REQUESTED_PARTITIONS_MAX]
+            await post_requests(
+                self._context.metastore,
+                RangeLayout(placement.map.partition_count),
+                RangeRequest(partitions=tuple(partitions)),
+            )
 
     async def _scan(self) -> None:
         """Continue the scan of all blob ids until the step or the pass has done its part."""

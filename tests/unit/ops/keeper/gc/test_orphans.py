@@ -14,6 +14,7 @@ from ops.keeper.gc.orphan_ledger import resume_sweep
 from ops.keeper.gc.sweep import EARLY_PASS_GAP_SECONDS, OrphanSweep
 from ops.keeper.gc.sweep_listing import ScanPage
 from ops.keeper.repair.placement_view import PlacementView
+from ops.keeper.repair.ranges.records import read_requests
 from placement.cluster_map import DriveState
 from placement.hashing import Placement
 from placement.ids import BucketId
@@ -296,6 +297,18 @@ async def test_the_end_of_a_drain_triggers_one_pass_for_the_shards_that_are_left
     assert await sweep.is_due()
     await sweep.work()
     assert sweep.progress.set_aside_blobs == 1
+
+
+async def test_used_shards_on_a_drained_drive_are_handed_to_repair():
+    cluster = await create_filled_cluster()
+    drain_first_drive(cluster, 2, (1,))
+    await start_sweep(cluster).work()
+    assert not await read_requests(cluster.metastore, range(255)), "shards are still moving"
+    drain_first_drive(cluster, 3, ())
+    await start_sweep(cluster).work()
+    requests = await read_requests(cluster.metastore, range(255))
+    requested = {each for _, request in requests.values() for each in request.partitions}
+    assert cluster.placement.partition(cluster.refs[CODED].blob) in requested
 
 
 async def test_a_drain_does_not_wait_for_a_full_scan_to_find_what_garbage_collection_missed(
