@@ -189,7 +189,8 @@ def test_upload_with_one_part_can_arrive_as_a_single_request(
 
 
 def test_locked_versions_need_no_checksum(store: StoreProcess, target: str) -> None:
-    s3 = store.client(request_checksum_calculation="when_required")
+    unsigned = {"addressing_style": "path", "payload_signing_enabled": False}
+    s3 = store.client(request_checksum_calculation="when_required", s3=unsigned)
     rule = {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}
     configuration = {"ObjectLockEnabled": "Enabled", "Rule": rule}
     s3.put_object_lock_configuration(Bucket=target, ObjectLockConfiguration=configuration)

@@ -17,7 +17,7 @@ from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.ranges.records import read_requests
 from placement.cluster_map import DriveState
 from placement.hashing import Placement
-from placement.ids import BucketId
+from placement.ids import BlobId, BucketId
 from placement.metastore.interface import DeleteRange, Put, Txn
 from placement.metastore.pages import iter_keys_with_prefix
 from storage_node.interface import DriveCondition
@@ -308,7 +308,7 @@ async def test_used_shards_on_a_drained_drive_are_handed_to_repair():
     await start_sweep(cluster).work()
     requests = await read_requests(cluster.metastore, range(255))
     requested = {each for _, request in requests.values() for each in request.partitions}
-    assert cluster.placement.partition(cluster.refs[CODED].blob) in requested
+    assert cluster.placement.partition(BlobId(cluster.refs[CODED].blob)) in requested
 
 
 async def test_a_drain_does_not_wait_for_a_full_scan_to_find_what_garbage_collection_missed(
