@@ -248,10 +248,11 @@ async def _issue_minio_session(call: ActionCall) -> ActionResult:
 async def _requests_own_rights(call: ActionCall) -> bool:
     """Return whether an AssumeRole names no role. By default, no typo may hand out root's rights."""
     principal, arn = call.principal, call.form.get("RoleArn") or ""
-    is_placeholder = iam.parse_role_arn(arn) is None
     if call.http_context and call.http_context.context.dialect.ignores_unknown_roles:
-        return is_placeholder or await find_role(call, arn) is None
-    return is_placeholder and has_minio_policy(principal) if principal.user else not arn
+        return await find_role(call, arn) is None
+    if not principal.user:
+        return not arn
+    return has_minio_policy(principal) and iam.parse_role_arn(arn) is None
 
 
 async def _assume_role(call: ActionCall) -> ActionResult:

@@ -33,7 +33,7 @@ async def _translate_copy_source(context: Context, request: S3Request, sent_targ
     path, separator, query = request.headers[COPY_SOURCE_HEADER].partition("?")
     source = parse_copy_source({COPY_SOURCE_HEADER: path.replace("+", "%2B")})
     key = await resolve_key(context, source.bucket, source.key)
-    # A move would go on to delete the only copy, and a restore would overwrite another object.
+    # A move would then delete the only copy, and a restore would overwrite another object.
     is_onto_itself = (source.bucket, key) == (request.bucket, request.key)
     changes_stored_name = key == sent_target != request.key
     if (is_onto_itself and source.key != sent_target) or changes_stored_name:

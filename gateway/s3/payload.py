@@ -119,12 +119,10 @@ class Payload:
         self._decoder = decoder
         self._chunks: UnverifiedChunks | None = None
         self._content_sha256 = content_sha256
-        self.is_protected = any(
-            each is not None for each in (content_sha256, content_md5, checksum)
-        )
-        """Whether damage in transit would be detected."""
         self._content_md5 = content_md5
         self._checksum = checksum
+        self.is_protected = content_sha256 is not None or self.has_md5_or_checksum
+        """Whether damage in transit would be detected."""
         self._scratch: memoryview | None = None
         self._buffered = memoryview(b"")
         self._trailers: dict[str, str] = {}
