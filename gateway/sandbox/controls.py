@@ -156,7 +156,7 @@ def build_sandbox_application(
     """Return a gateway with fault injection, which also serves the sandbox's control requests."""
     keys.automatic_key_ids |= {DEFAULT_KMS_KEY, f"alias/{DEFAULT_KMS_KEY}"}
     resets = BucketResetter(context.metadata)
-    injector = FaultInjector(operations, domains, resets.find_owner)
+    injector = FaultInjector(operations, domains, resets.find_owner, lambda: context.dialect)
     runs = AttachedRuns(context, injector, resets)
     controls = _ControlHandlers(injector, resets, runs, keys).operations()
     gateway = Gateway(context, (*operations, *controls), domains=domains, counts=counts)

@@ -14,6 +14,7 @@ from gateway.minio.admin.service import MINIO_BUCKET
 from gateway.operation import Operation
 from gateway.router import Router
 from gateway.s3.addressing import parse_address, parse_query, split_path_and_query
+from gateway.s3.dialect import Dialect
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error, invalid_value
 from gateway.s3.message import S3Response
 from gateway.s3.xml import DECLARATION, XML_HEADERS, element
@@ -57,13 +58,13 @@ class Fault:
     fired: int = 0
     cleared: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def matches(self, operation: str, bucket: str, key: str) -> bool:
+    def matches(self, operation: str, bucket: str, keys: Sequence[str]) -> bool:
         rule = self.rule
         return (
             self.fired != rule.times
             and rule.operation in ("", operation)
             and rule.bucket in ("", bucket)
-            and key.startswith(rule.prefix)
+            and any(key.startswith(rule.prefix) for key in keys)
         )
 
     def is_in_scope(self, http: HttpRequest, bucket_owner: str) -> bool:
@@ -85,7 +86,9 @@ class FaultInjector:
         operations: Sequence[Operation],
         domains: Sequence[str],
         find_bucket_owner: Callable[[str], Awaitable[str]],
+        get_dialect: Callable[[], Dialect],
     ) -> None:
+        self._get_dialect = get_dialect
         self._find_bucket_owner = find_bucket_owner
         self._names = {operation.name for operation in operations}
         self._router = Router(operations)
@@ -146,9 +149,12 @@ class FaultInjector:
 
     async def _find_fault(self, http: HttpRequest) -> Fault | None:
         """Return the fault for a request, and label the request for the logs and metrics."""
+        dialect = self._get_dialect()
         try:
             path, query = split_path_and_query(http.target)
-            address = parse_address(path, http.headers.get("host", ""), self._domains)
+            address = parse_address(
+                dialect.escape_path(path), http.headers.get("host", ""), self._domains
+            )
             operation = self._router.resolve(
                 http.method, address.bucket, address.key, parse_query(query), http.headers
             ).name
@@ -161,8 +167,9 @@ class FaultInjector:
         if bucket and any(fault.owner for fault in self.faults.values()):
             await require_task()
             bucket_owner = await self._find_bucket_owner(bucket)
+        keys = (key, key.lstrip("/")) if dialect.drops_leading_slashes else (key,)
         for fault in self.faults.values():
-            if fault.matches(operation, bucket, key) and fault.is_in_scope(http, bucket_owner):
+            if fault.matches(operation, bucket, keys) and fault.is_in_scope(http, bucket_owner):
                 http.operation, http.bucket, http.key = operation, bucket, key
                 return fault
         return None

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -36,12 +37,12 @@ def temporary(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return tmp_path_factory.mktemp("sandbox")
 
 
-@pytest.fixture(scope="module")
-def sandbox(temporary: Path) -> Iterator[Sandbox]:
-    """A sandbox that collects garbage at once."""
+@contextmanager
+def run_sandbox(temporary: Path, *options: str) -> Iterator[Sandbox]:
+    """Run a sandbox that collects garbage at once."""
     reader, writer = os.pipe()
     process = warm_start.start(
-        ["sandbox", "--parent", str(os.getpid())],
+        ["sandbox", "--parent", str(os.getpid()), *options],
         {**CLEAN_ENVIRONMENT, "TMPDIR": str(temporary)},
         writer,
         2,
@@ -52,6 +53,12 @@ def sandbox(temporary: Path) -> Iterator[Sandbox]:
         yield Sandbox(json.loads(output.readline()))
     process.terminate()
     assert process.wait(30) == 0
+
+
+@pytest.fixture(scope="module")
+def sandbox(temporary: Path) -> Iterator[Sandbox]:
+    with run_sandbox(temporary) as running:
+        yield running
 
 
 @pytest.fixture(scope="module")
@@ -88,6 +95,15 @@ def test_a_fault_fires_only_for_its_requests_and_is_counted(sandbox, s3, bucket)
     sandbox.faults.clear()
     s3.head_object(Bucket=bucket, Key="cold")
     assert everything.fired == 2
+
+
+def test_a_faults_prefix_follows_minios_rules_for_keys_if_they_apply(tmp_path):
+    with run_sandbox(tmp_path, "--minio-compatibility") as sandbox:
+        url = f"{sandbox.endpoint}/{sandbox.create_bucket()}"
+        sandbox.faults.inject("SlowDown", prefix="a+b/")
+        sandbox.faults.inject("SlowDown", prefix="/c/")
+        keys = ("a+b/1", "/a+b/1", "/c/1", "a%20b/1")
+        assert [httpx.get(f"{url}/{key}").status_code for key in keys] == [503, 503, 503, 403]
 
 
 def test_connections_are_dropped_before_or_after_the_request_is_executed(sandbox, s3, bucket):
