@@ -584,7 +584,7 @@ def can_use_owner_fast_path(context: Context, request: S3Request, principal: Pri
     relies on the bucket cache, so the metadata repository checks the owner again.
     """
     if request.bucket is None:
-        return principal.fast_path_account == principal.account_id
+        return principal.is_unrestricted
     entry = context.metadata.buckets.cached.get(request.bucket)
     headers = request.headers
     return (

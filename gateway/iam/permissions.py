@@ -11,7 +11,7 @@ from gateway.iam.condition_keys import build_access_request
 
 async def authorize(action: IamAction, call: ActionCall) -> None:
     """Raise AccessDenied unless the caller has every permission that the action requires."""
-    if action.skips_authorization or _is_root(call):
+    if action.skips_authorization or call.principal.is_unrestricted:
         return
     resources = await resolve_resources(action, call)
     for (resource, tags), permission in product(resources, action.permissions(call.form)):
@@ -25,14 +25,10 @@ def require_permission(call: ActionCall, permission: str, resource: str, tags: T
 
 
 def has_permission(call: ActionCall, permission: str, resource: str, tags: Tags = ()) -> bool:
-    if _is_root(call):
+    if call.principal.is_unrestricted:
         return True
     principal = call.principal
     access_request = build_access_request(
         call, permission, resource, principal.account_id, resource_tags=tags
     )
     return is_allowed_by_identity(access_request, principal.policies, principal.session_policy)
-
-
-def _is_root(call: ActionCall) -> bool:
-    return call.principal.fast_path_account == call.principal.account_id

@@ -51,8 +51,4 @@ def _merge_error() -> S3Error:
 def _is_import_by_root(request: S3Request) -> bool:
     """An import's source may have both `/a` and `a`. Nobody else may hide `a` behind a new `/a`."""
     principal = request.principal
-    return (
-        IMPORT_HEADER in request.headers
-        and principal is not None
-        and principal.fast_path_account == principal.account_id
-    )
+    return IMPORT_HEADER in request.headers and principal is not None and principal.is_unrestricted

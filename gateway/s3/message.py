@@ -94,6 +94,10 @@ class Authorizer(Protocol):
         ...
 
 
+CallerCheck = Callable[[], Awaitable[bool]]
+"""Checks after a wait that the caller still has the rights that were looked up."""
+
+
 class Throttle(Protocol):
     """Applies rate limits to one request. Its methods take the entry of a bucket."""
 
@@ -197,6 +201,11 @@ class Principal(msgspec.Struct, frozen=True):
             )
 
     @property
+    def is_unrestricted(self) -> bool:
+        """Whether this is an account's root, without a session policy or an authorizer."""
+        return self.fast_path_account == self.account_id
+
+    @property
     def arn(self) -> str:
         """The ARN of the session, user or account root."""
         if self.session is not None:
@@ -269,7 +278,7 @@ class S3Request(msgspec.Struct):
     """Whether to stream the response, because slow clients would keep whole bodies in memory."""
     throttle: Throttle | None = None
     """The request's rate limits, or None if none can apply."""
-    on_authenticated: Callable[[Principal], Awaitable[None]] | None = None
+    on_authenticated: Callable[[Principal, CallerCheck], Awaitable[None]] | None = None
     """Receives the signer of a form upload, who is known only once the form has been read."""
     dialect: Dialect = AWS_DIALECT
 

@@ -1,14 +1,14 @@
 """The request pipeline's entry to fair scheduling, rate limits and usage counts."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
 
 from gateway.http.message import HttpRequest
 from gateway.metadata.settings.rate_limits import RateLimitTable
-from gateway.s3.message import Principal
+from gateway.s3.message import CallerCheck, Principal
 from gateway.tenants.exchange import DemandExchange
 from gateway.tenants.fairness import UNDISTURBED_REQUESTS_MAX
 from gateway.tenants.pacing import PacedBody
@@ -83,7 +83,7 @@ class TenantControl:
         principal: Principal | None,
         *,
         is_form: bool = False,
-        recheck: Callable[[], Awaitable[bool]] | None = None,
+        recheck: CallerCheck | None = None,
     ) -> RequestThrottle | None:
         """Apply the caller's limits, and return the request's throttle if any limit may apply.
 
@@ -110,7 +110,9 @@ class TenantControl:
         throttle.admit_caller(limits)
         return throttle
 
-    async def identify_form_caller(self, http: HttpRequest, principal: Principal) -> None:
+    async def identify_form_caller(
+        self, http: HttpRequest, principal: Principal, recheck: CallerCheck
+    ) -> None:
         """Move a form upload from the anonymous tenant to its signer's, and apply those limits.
 
         Raises RateLimited.
@@ -123,6 +125,7 @@ class TenantControl:
         tenant.open_requests += 1
         if http.throttle is not None:
             http.throttle.tenant = tenant
+            http.throttle.is_caller_unchanged = recheck
             try:
                 http.throttle.admit_caller(caller.limits)
             except RateLimited as limited:

@@ -11,7 +11,7 @@ from gateway.http.message import ClientConnection
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
 from gateway.s3.errors import ClientDisconnected
-from gateway.s3.message import Principal, ResponseStream, S3Response
+from gateway.s3.message import CallerCheck, Principal, ResponseStream, S3Response
 from gateway.tenants.demands import OUTSIDERS
 from gateway.tenants.limiter import RateLimiter
 from gateway.tenants.pacing import PacedStream, WholeBodyStream
@@ -94,8 +94,7 @@ class RequestThrottle:
         self, limiter: RateLimiter, tenant: Tenant, connection: ClientConnection | None
     ) -> None:
         self.tenant = tenant
-        self.is_caller_unchanged: Callable[[], Awaitable[bool]] | None = None
-        """Checks after a wait that the caller still has the rights that were looked up."""
+        self.is_caller_unchanged: CallerCheck | None = None
         self._connection = connection
         self._waiting_since: float | None = None
         """When a limit first delayed the request's data."""

@@ -130,7 +130,7 @@ class MinioCaller:
     @property
     def is_account_root(self) -> bool:
         """Whether the caller has the unrestricted permissions of its account's root."""
-        return self.principal.fast_path_account == self.account_id
+        return self.principal.is_unrestricted
 
     @property
     def identities(self) -> Identities:

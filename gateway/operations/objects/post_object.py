@@ -12,7 +12,7 @@ from gateway.access.authorization import (
     PUT_OBJECT,
     attach_authorizer,
 )
-from gateway.access.caller_identity import look_up_identity
+from gateway.access.caller_identity import is_identity_unchanged, look_up_identity
 from gateway.blobs.content.body_staging import stage_body
 from gateway.context import Context
 from gateway.domain.tags import OBJECT_TAGS_MAX, Tags, check_tags
@@ -109,7 +109,10 @@ async def _post_object(context: Context, request: S3Request) -> S3Response:
         policy.check({**fields, BUCKET_FIELD: bucket}, now_ms)
         size_range = policy.size_range
         if request.on_authenticated is not None:
-            await request.on_authenticated(principal)
+            token = form_session_token(fields, principal.access_key)
+            await request.on_authenticated(
+                principal, partial(is_identity_unchanged, context.metadata, principal, token)
+            )
     key = _parse_key(fields)
     if request.dialect.drops_leading_slashes:
         key = await resolve_key(context, bucket, key)

@@ -89,14 +89,24 @@ def test_a_waiting_request_whose_client_has_left_does_not_run(
     assert s3.get_object(**place)["Body"].read() == b"small"
 
 
-@pytest.mark.parametrize("change", ["key", "policy", "another user"])
+@pytest.mark.parametrize(
+    ("change", "is_form"),
+    [("key", False), ("policy", False), ("another user", False), ("key", True)],
+)
 def test_waiting_requests_lose_the_rights_that_are_revoked(
-    store: StoreProcess, iam: Any, bucket: str, alice: User, change: str
+    store: StoreProcess, iam: Any, bucket: str, alice: User, change: str, is_form: bool
 ) -> None:
     client = alice.s3
+
+    def write(key: str) -> None:
+        if is_form:
+            assert upload(store, client, bucket, [("key", key)], b"")[0] == 204
+        else:
+            client.put_object(Bucket=bucket, Key=key)
+
     set_limit(store, "set", "user", alice.name, "--requests", "1")
     with ThreadPoolExecutor(10) as pool:
-        writes = [pool.submit(client.put_object, Bucket=bucket, Key=str(n)) for n in range(10)]
+        writes = [pool.submit(write, str(n)) for n in range(10)]
         eventually(lambda: sum(each.done() for each in writes) >= 3, 30)
         if change == "key":
             iam.delete_access_key(UserName=alice.name, AccessKeyId=alice.key)
