@@ -119,7 +119,7 @@ class Gateway:
             self._counts.inflight -= 1
         if http.throttle is not None:
             http.throttle.pace_response(response)
-        if "origin" in http.headers and http.bucket and http.operation != PREFLIGHT:
+        if "origin" in http.headers and http.operation != PREFLIGHT:
             await require_task()
             cors_headers = await cors_response_headers(
                 self._context, http.bucket, http.method, http.headers
@@ -132,7 +132,9 @@ class Gateway:
         if is_control_request(request):
             await require_task()
             return await self._execute_control_request(request, http)
-        if request.method == "OPTIONS" and request.bucket is not None:
+        if request.method == "OPTIONS" and (
+            request.bucket is not None or request.dialect.allows_any_origin
+        ):
             http.operation = PREFLIGHT
             await require_task()
             return await handle_preflight(self._context, request)

@@ -37,6 +37,7 @@ from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.multipart import uploads
 from gateway.metadata.records import ObjectRecord
 from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.headers import PRIVATE_ACLS
 from gateway.s3.message import Principal, S3Request
 from gateway.s3.sigv4 import copy_presigned_query_headers
 
@@ -83,7 +84,6 @@ INITIATOR_ACTIONS: Final = frozenset({"s3:AbortMultipartUpload", "s3:ListMultipa
 Source: S3 User Guide, "Multipart upload API and permissions".
 """
 _LIST_BUCKETS: Final = "s3:ListAllMyBuckets"
-_PRIVATE_ACLS: Final = frozenset({"private", "bucket-owner-read", "bucket-owner-full-control"})
 _DELETE_OBJECT_ACTION: Final = "s3:DeleteObject"
 _DELETE_OBJECTS_OPERATION: Final = "DeleteObjects"
 _WRITE_OFFSET_HEADER: Final = "x-amz-write-offset-bytes"
@@ -395,7 +395,7 @@ class RequestAuthorizer:
 
     def _has_private_acl(self) -> bool:
         request = self._request
-        return request.get_header("x-amz-acl") in _PRIVATE_ACLS and not any(
+        return request.get_header("x-amz-acl") in PRIVATE_ACLS and not any(
             name.startswith("x-amz-grant-") for name in (*request.headers, *request.query)
         )
 

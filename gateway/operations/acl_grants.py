@@ -10,6 +10,7 @@ from gateway.context import Context
 from gateway.domain import acl
 from gateway.domain.access import BUCKET_OWNER_ENFORCED, BUCKET_OWNER_PREFERRED
 from gateway.metadata.entries import BucketEntry
+from gateway.s3.dialect import Dialect
 from gateway.s3.documents.access import BY_EMAIL, CANONICAL_USER, GROUP, XSI, RequestedGrant
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument, invalid_request
 from gateway.s3.message import Principal
@@ -234,19 +235,23 @@ def account_element(name: str, account: AccountDisplay) -> str:
 
 
 def acl_elements(
-    owner: str, grants: acl.Grants | None, accounts: Mapping[str, AccountDisplay]
+    owner: str, grants: acl.Grants | None, accounts: Mapping[str, AccountDisplay], dialect: Dialect
 ) -> list[str]:
     """Render the child elements of an AccessControlPolicy, with group grants first."""
     effective = acl.effective_grants(grants, owner)
     ordered = sorted(effective, key=lambda grant: grant[0] not in acl.GROUPS)
-    lines = [_grant_element(grantee, permission, accounts) for grantee, permission in ordered]
+    lines = [
+        _grant_element(grantee, permission, accounts, dialect) for grantee, permission in ordered
+    ]
     return [
         account_element("Owner", accounts[owner]),
         f"<AccessControlList>{''.join(lines)}</AccessControlList>",
     ]
 
 
-def _grant_element(grantee: str, permission: str, accounts: Mapping[str, AccountDisplay]) -> str:
+def _grant_element(
+    grantee: str, permission: str, accounts: Mapping[str, AccountDisplay], dialect: Dialect
+) -> str:
     uri = acl.GROUPS.get(grantee)
     if uri is None:
         account = accounts[grantee]
@@ -254,6 +259,8 @@ def _grant_element(grantee: str, permission: str, accounts: Mapping[str, Account
         inside = element("ID", account.canonical_id) + element("DisplayName", account.name)
     else:
         kind, inside = GROUP, element("URI", uri)
+    if dialect.adds_grantee_types:
+        inside += element("Type", kind)
     return (
         f'<Grant><Grantee xmlns:xsi="{XSI}" xsi:type="{kind}">{inside}</Grantee>'
         f"<Permission>{permission}</Permission></Grant>"

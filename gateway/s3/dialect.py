@@ -20,6 +20,11 @@ class Dialect(msgspec.Struct, frozen=True, gc=False):
     locks_unverified_uploads: bool = False
     ignores_unknown_roles: bool = False
     returns_200_for_bucket_tags: bool = False
+    rejects_existing_buckets: bool = False
+    returns_raw_metadata: bool = False
+    allows_unsigned_private_acls: bool = False
+    adds_grantee_types: bool = False
+    lowercases_filter_names: bool = False
 
     def escape_path(self, raw_path: bytes) -> bytes:
         """Return a path that has the same meaning under AWS's rules, where `+` is a space."""

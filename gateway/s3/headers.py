@@ -17,6 +17,7 @@ Source: S3 User Guide, "Working with object metadata".
 """
 TAGGING: Final = "x-amz-tagging"
 _BROKEN_ESCAPE: Final = re.compile("%(?![0-9A-Fa-f]{2})")
+PRIVATE_ACLS: Final = frozenset({"private", "bucket-owner-read", "bucket-owner-full-control"})
 METADATA_PREFIX: Final = "x-amz-meta-"
 DEFAULT_CONTENT_TYPE: Final = "binary/octet-stream"
 REPLICATION_AND_IMPORT_HEADERS: Final = (

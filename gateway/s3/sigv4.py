@@ -19,7 +19,7 @@ from urllib.parse import quote, unquote_to_bytes
 import msgspec
 
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument, invalid_request
-from gateway.s3.headers import parse_http_date
+from gateway.s3.headers import PRIVATE_ACLS, parse_http_date
 from gateway.s3.message import BUCKET_REGION, S3Request
 from gateway.s3.signature import (
     REPLICATION_HEADER_PREFIXES,
@@ -288,7 +288,10 @@ def parse_query(request: S3Request, region: str | None) -> UnverifiedSigV4Signat
     in_header = request.headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD)
     content_sha256 = query.get("X-Amz-Content-Sha256", in_header)
     is_signed = "X-Amz-Content-Sha256" in query or "x-amz-content-sha256" in names
-    _check_signed_headers(tuple(request.headers), (*names, "x-amz-content-sha256"))
+    allowed = (*names, "x-amz-content-sha256")
+    if request.dialect.allows_unsigned_private_acls and _is_private_upload(request):
+        allowed += ("x-amz-acl",)
+    _check_signed_headers(tuple(request.headers), allowed)
     return UnverifiedSigV4Signature(
         access_key,
         scope,
@@ -301,6 +304,20 @@ def parse_query(request: S3Request, region: str | None) -> UnverifiedSigV4Signat
         content_sha256 if is_signed else UNSIGNED_PAYLOAD,
         expires_seconds,
         request,
+    )
+
+
+def _is_private_upload(request: S3Request) -> bool:
+    """Return whether a presigned request is a PutObject whose ACL header admits no third party.
+
+    With any other parameter, the header could replace a signed ACL or that of a stored object.
+    """
+    return (
+        request.method == "PUT"
+        and request.key is not None
+        and request.headers.get("x-amz-acl") in PRIVATE_ACLS
+        and "x-amz-copy-source" not in request.headers
+        and _PLAIN_URL_PARAMETERS.issuperset(map(str.lower, request.query))
     )
 
 
@@ -398,6 +415,7 @@ _AUTHENTICATION_PARAMETERS: Final = frozenset(
         *("x-amz-signedheaders", "x-amz-signature", "x-amz-content-sha256", "x-amz-user-agent"),
     }
 )
+_PLAIN_URL_PARAMETERS: Final = _AUTHENTICATION_PARAMETERS | {"x-amz-security-token", "x-id"}
 _CONDITIONAL_HEADERS: Final = frozenset(
     {"if-match", "if-none-match", "if-modified-since", "if-unmodified-since"}
 )

@@ -68,7 +68,7 @@ _MINIO_METADATA_PREFIX: Final = "x-minio-meta-"
 _DROPPED_METADATA_MESSAGE: Final = "S3 has no x-minio-meta-* headers, so they are not copied."
 _ENCODED_METADATA_MESSAGE: Final = (
     "Ostraka returns metadata values outside ASCII in RFC 2047 encoding, as AWS does. Applications "
-    "must decode them."
+    "must decode them, unless MinIO compatibility is on."
 )
 _OVER_QUOTA_MESSAGE: Final = (
     "The source holds more than its quota, which is lifted during the copy."

@@ -165,7 +165,7 @@ async def _create_bucket(context: Context, request: S3Request) -> S3Response:
             tags=tags,
         )
     except BucketAlreadyOwned:
-        if context.region != LEGACY_REGION or tags:
+        if context.region != LEGACY_REGION or tags or request.dialect.rejects_existing_buckets:
             raise
         existing = await context.metadata.bucket(bucket, principal)
         if existing.record.acl != grants:

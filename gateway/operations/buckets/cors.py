@@ -44,9 +44,13 @@ _EXPOSED_BY_DEFAULT: Final = (
 """Browsers ignore the wildcard for requests with cookies."""
 
 
-def _rules_in_effect(context: Context, entry: BucketEntry, origin: str) -> tuple[CorsRule, ...]:
-    if entry.cors or not context.dialect.allows_any_origin:
-        return entry.cors
+def _rules_in_effect(
+    context: Context, entry: BucketEntry | None, origin: str
+) -> tuple[CorsRule, ...]:
+    """Return the CORS rules for a request. `entry` is None if it names no existing bucket."""
+    stored = () if entry is None else entry.cors
+    if stored or not context.dialect.allows_any_origin:
+        return stored
     return (
         CorsRule(
             origins=(origin,),
@@ -83,18 +87,20 @@ async def handle_preflight(context: Context, request: S3Request) -> S3Response:
     method = request.headers.get(_REQUESTED_METHOD)
     if method is not None and method not in METHODS:
         raise S3Error(ErrorCode.BAD_REQUEST, f"Invalid Access-Control-Request-Method: {method}")
-    assert request.bucket is not None
     details = {
         "Method": method or "OPTIONS",
         "ResourceType": "BUCKET" if request.key is None else "OBJECT",
     }
+    bucket = request.bucket
     try:
-        entry = await context.metadata.buckets.read_unchecked(request.bucket)
+        entry = await context.metadata.buckets.read_unchecked(bucket) if bucket else None
     except NoSuchBucket:
-        raise S3Error(
-            ErrorCode.ACCESS_FORBIDDEN, "CORSResponse: Bucket not found", details=details
-        ) from None
+        entry = None
     if not (rules := _rules_in_effect(context, entry, origin)):
+        if entry is None:
+            raise S3Error(
+                ErrorCode.ACCESS_FORBIDDEN, "CORSResponse: Bucket not found", details=details
+            )
         raise S3Error(ErrorCode.ACCESS_FORBIDDEN, details=details)
     if method is None:
         raise S3Error(ErrorCode.BAD_REQUEST, "Invalid Access-Control-Request-Method: null")
@@ -126,7 +132,9 @@ async def cors_response_headers(
     If the bucket cannot be read, no headers are added, because the response is already complete.
     """
     try:
-        entry = await context.metadata.buckets.get_cached_or_read(bucket)
+        entry = await context.metadata.buckets.get_cached_or_read(bucket) if bucket else None
+    except NoSuchBucket:
+        entry = None
     except (MetadataError, PlacementError):
         return []
     if not (rules := _rules_in_effect(context, entry, headers["origin"])):

@@ -17,7 +17,6 @@ from gateway.domain.notifications import (
     with_recorded_format,
 )
 from gateway.metadata.buckets.notifications import pack_notifications, unpack_notifications
-from gateway.metadata.entries import BucketEntry
 from gateway.metadata.objects.event_queue import TEST_EVENT, queue_test_event
 from gateway.metadata.records import BucketRecord
 from gateway.operation import Operation, build_event_cause, get_bucket_name
@@ -103,8 +102,9 @@ async def _put_notifications(context: Context, request: S3Request) -> None:
             await context.metadata.transactions.run(Txn((), tuple(tests)))
 
 
-def _render_notifications(entry: BucketEntry) -> S3Response:
-    elements = [rule_element(msgspec.structs.asdict(rule)) for rule in entry.notifications]
+async def _get_notifications(context: Context, request: S3Request) -> S3Response:
+    rules = (await find_bucket(context, request)).notifications
+    elements = [rule_element(msgspec.structs.asdict(rule), request.dialect) for rule in rules]
     return xml_response("NotificationConfiguration", elements)
 
 
@@ -113,7 +113,7 @@ OPERATIONS: tuple[Operation, ...] = (
     _NOTIFICATIONS.put(
         "PutBucketNotificationConfiguration", "s3:PutBucketNotification", _put_notifications
     ),
-    _NOTIFICATIONS.get(
-        "GetBucketNotificationConfiguration", "s3:GetBucketNotification", _render_notifications
+    _NOTIFICATIONS.operation(
+        "GET", "GetBucketNotificationConfiguration", "s3:GetBucketNotification", _get_notifications
     ),
 )

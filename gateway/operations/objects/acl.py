@@ -141,9 +141,8 @@ async def _render_acl(
     if entry.record.ownership == BUCKET_OWNER_ENFORCED:
         owner, grants = entry.record.owner, None
     grantees = {grantee for grantee, _ in acl.effective_grants(grants, owner)} - acl.GROUPS.keys()
-    return acl_elements(
-        owner, grants, await look_up_accounts(context, grantees | {owner}, principal)
-    )
+    accounts = await look_up_accounts(context, grantees | {owner}, principal)
+    return acl_elements(owner, grants, accounts, context.dialect)
 
 
 _BUCKET_ACL = BucketSetting("acl", ACCESS_DOCUMENT_LIMIT_BYTES)

@@ -37,6 +37,7 @@ from gateway.operations.objects.versions import (
     response_version_id,
     version_headers,
 )
+from gateway.s3.dialect import AWS_DIALECT, Dialect
 from gateway.s3.errors import ErrorCode, S3Error, invalid_request
 from gateway.s3.headers import ByteRange, if_range_matches, parse_range, response_overrides
 from gateway.s3.message import Principal, ResponseStream, S3Request, S3Response
@@ -62,6 +63,7 @@ class ReadObjectInput(msgspec.Struct, frozen=True, gc=False):
     version: bytes | None = None
     encryption: RequestedEncryption | None = None
     prefers_stream: bool = False
+    dialect: Dialect = AWS_DIALECT
 
 
 class ResponseRange(msgspec.Struct, frozen=True, gc=False):
@@ -102,6 +104,7 @@ def _decode_request(request: S3Request) -> ReadObjectInput:
         version,
         parse_encryption_headers(request),
         request.prefers_stream,
+        request.dialect,
     )
 
 
@@ -247,7 +250,7 @@ def _build_response_headers(
     params: ReadObjectInput, entry: BucketEntry, current: ObjectEntry, window: ResponseRange
 ) -> Headers:
     record = current.record
-    headers = object_response_headers(record, params.overrides)
+    headers = object_response_headers(record, params.overrides, params.dialect)
     if window.partial:
         last = window.offset + window.length - 1
         headers.append(("Content-Range", f"bytes {window.offset}-{last}/{record.size_bytes}"))

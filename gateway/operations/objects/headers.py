@@ -14,6 +14,7 @@ from gateway.domain.versions import VersionIdKind, classify_version_id, version_
 from gateway.metadata.entries import etag_text
 from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.s3.checksums import ALGORITHM_BY_NAME, format_checksum
+from gateway.s3.dialect import Dialect
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument, not_implemented_header
 from gateway.s3.headers import (
     DEFAULT_CONTENT_TYPE,
@@ -192,7 +193,7 @@ def not_modified_headers(
 
 
 def object_response_headers(
-    record: ObjectRecord, overrides: Mapping[str, str] | None = None
+    record: ObjectRecord, overrides: Mapping[str, str] | None, dialect: Dialect
 ) -> Headers:
     """Return an object's validators, content headers and user metadata for GET and HEAD.
 
@@ -215,8 +216,9 @@ def object_response_headers(
     if record.storage_class:  # S3 omits the header for STANDARD
         headers.append(("x-amz-storage-class", record.storage_class))
     if record.metadata:
+        is_raw = dialect.returns_raw_metadata
         headers += (
-            (METADATA_PREFIX + name, value if value.isascii() else encode_rfc2047(value))
+            (METADATA_PREFIX + name, value if is_raw or value.isascii() else encode_rfc2047(value))
             for name, value in record.metadata
         )
     return headers

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from lxml import etree
 
+from gateway.s3.dialect import AWS_DIALECT, Dialect
 from gateway.s3.elements import (
     child_texts_by_name,
     children_of,
@@ -92,11 +93,12 @@ def _parse_filters(node: "etree._Element") -> dict[str, str]:
     return fields
 
 
-def rule_element(fields: NotificationFields) -> str:
+def rule_element(fields: NotificationFields, dialect: Dialect = AWS_DIALECT) -> str:
     """Render a notification rule as a Topic, Queue or CloudFunction configuration element."""
     kind = fields["kind"]
+    spell = str.lower if dialect.lowercases_filter_names else str.title
     filters = "".join(
-        f"<FilterRule>{element('Name', name.title())}{element('Value', fields[name])}</FilterRule>"
+        f"<FilterRule>{element('Name', spell(name))}{element('Value', fields[name])}</FilterRule>"
         for name in ("prefix", "suffix")
         if fields.get(name) is not None
     )

@@ -51,6 +51,10 @@ def send(method: str, url: str, **options: Any) -> httpx.Response:
     return httpx.request(method, url, trust_env=False, **options)
 
 
+def presign(store: StoreProcess, operation: str, **parameters: str) -> str:
+    return str(store.client(signature_version="s3v4").generate_presigned_url(operation, parameters))
+
+
 def contents(s3: Any, bucket: str) -> dict[str, bytes]:
     listed = [each["Key"] for each in s3.list_objects_v2(Bucket=bucket).get("Contents", ())]
     return {key: s3.get_object(Bucket=bucket, Key=key)["Body"].read() for key in listed}
@@ -85,6 +89,21 @@ def test_each_difference_is_listed_and_needs_the_setting(store: StoreProcess, s3
     rules = {"Rules": [{"Status": "Enabled", "Expiration": {"Days": 7}}]}
     role = {"RoleArn": "arn:aws:iam::123456789012:role/none", "RoleSessionName": "job"}
     tags = {"TagSet": [{"Key": "a", "Value": "b"}]}
+    plain = {"Bucket": "plain", "Key": "a"}
+    s3.create_bucket(Bucket="plain")
+    make_public(s3, "plain")
+    s3.put_bucket_acl(Bucket="plain", ACL="public-read-write")
+    city, city_url = (b"x-amz-meta-city", "Łódź".encode()), f"{store.endpoint}/plain/city"
+    send("PUT", city_url, headers=[city]).raise_for_status()
+    store.admin("destination", "create", "unused", store.endpoint)
+    queue = {
+        "QueueArn": "arn:minio:sqs::unused:webhook",
+        "Events": ["s3:ObjectRemoved:*"],
+        "Filter": {"Key": {"FilterRules": [{"Name": "suffix", "Value": ".jpg"}]}},
+    }
+    s3.put_bucket_notification_configuration(
+        **bucket, NotificationConfiguration={"QueueConfigurations": [queue]}
+    )
     probes: dict[str, Callable[[], bool]] = {
         "drops_leading_slashes": lambda: send("GET", f"{url}//a").is_success,
         "keeps_plus_signs": lambda: send("GET", f"{url}/a+b").is_success,
@@ -106,6 +125,23 @@ def test_each_difference_is_listed_and_needs_the_setting(store: StoreProcess, s3
             s3.put_bucket_tagging(**bucket, Tagging=tags)["ResponseMetadata"]["HTTPStatusCode"]
             == 200
         ),
+        "rejects_existing_buckets": lambda: (
+            outcome(s3.create_bucket, **bucket) == "BucketAlreadyOwnedByYou"
+        ),
+        "returns_raw_metadata": lambda: city in send("GET", city_url).headers.raw,
+        "allows_unsigned_private_acls": lambda: (
+            send(
+                "PUT", presign(store, "put_object", **plain), headers={"x-amz-acl": "private"}
+            ).is_success
+        ),
+        "adds_grantee_types": lambda: (
+            "<Type>CanonicalUser</Type></Grantee>"
+            in send("GET", presign(store, "get_object_acl", **bucket, Key="a")).text
+        ),
+        "lowercases_filter_names": lambda: (
+            s3.get_bucket_notification_configuration(**bucket)["QueueConfigurations"][0]["Filter"]
+            == queue["Filter"]
+        ),
     }
     assert [name for name, probe in probes.items() if probe()] == []
     turn_on(store)
@@ -121,6 +157,56 @@ def test_each_difference_is_listed_and_needs_the_setting(store: StoreProcess, s3
     assert not probes["allows_any_origin"]()
     page = (Path(__file__).parents[3] / "ops/docs/from-minio.md").read_text()
     assert page.partition("On, as in MinIO")[2].partition("\n\n")[0].count("\n| ") == len(probes)
+
+
+def test_a_browser_needs_no_existing_bucket(store: StoreProcess, s3: Any) -> None:
+    origin = {"origin": "https://app.example"}
+    preflight = origin | {"access-control-request-method": "PUT"}
+
+    def responses() -> list[tuple[int, str | None]]:
+        received = [
+            send(method, store.endpoint + path, headers=headers)
+            for method, headers in (("OPTIONS", preflight), ("GET", origin))
+            for path in ("/", "/missing")
+        ]
+        return [
+            (each.status_code, each.headers.get("access-control-allow-origin")) for each in received
+        ]
+
+    assert responses() == [(status, None) for status in (405, 403, 200, 404)]
+    turn_on(store)
+    assert responses() == [(status, origin["origin"]) for status in (200, 200, 200, 404)]
+
+
+def test_an_unsigned_acl_applies_only_to_a_private_upload(store: StoreProcess, s3: Any) -> None:
+    place, to_owner = {"Bucket": "links", "Key": "a"}, {"x-amz-acl": "bucket-owner-full-control"}
+    s3.create_bucket(Bucket="links")
+    turn_on(store)
+    url = presign(store, "put_object", **place)
+    assert send("PUT", url, headers=to_owner).is_success
+    for target, headers in (
+        (url, {"x-amz-acl": "public-read"}),
+        (url, to_owner | {"x-amz-tagging": "a=b"}),
+        (url + "&X-Amz-Acl=private", to_owner),
+        (presign(store, "put_object_acl", **place), to_owner),
+        (presign(store, "create_bucket", Bucket="linked"), to_owner),
+        (
+            presign(store, "copy_object", Bucket="links", Key="b", CopySource="links/a"),
+            to_owner | {"x-amz-copy-source": "links/a"},
+        ),
+    ):
+        assert "HeadersNotSigned" in send("PUT", target, headers=headers).text
+
+
+def test_an_acl_with_grantee_types_can_be_put_back(store: StoreProcess, s3: Any) -> None:
+    s3.create_bucket(Bucket="granted", ACL="public-read")
+    grants = s3.get_bucket_acl(Bucket="granted")["Grants"]
+    turn_on(store)
+    document = send("GET", presign(store, "get_bucket_acl", Bucket="granted")).text
+    assert "<Type>Group</Type>" in document
+    s3.put_bucket_acl(Bucket="granted", ACL="private")
+    send("PUT", presign(store, "put_bucket_acl", Bucket="granted"), content=document)
+    assert s3.get_bucket_acl(Bucket="granted")["Grants"] == grants
 
 
 def test_every_way_to_name_a_key_drops_its_slashes(store: StoreProcess, s3: Any) -> None:
