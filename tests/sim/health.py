@@ -70,6 +70,9 @@ class HealthWatch:
         self._is_stopping = True
         if self._task is not None:
             await self._task
+        gateway = self._world.gateways[0]
+        if self._canary is not None and self._canary[0] is not gateway:
+            await self._assess(gateway)  # starts its canary, which deletes a killed one's object
 
     async def check_when_settled(self) -> None:
         """Check that the repaired cluster reports no fault and exactly its real tolerance."""
