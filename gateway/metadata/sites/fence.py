@@ -21,7 +21,8 @@ from placement.metastore.interface import (
 )
 from placement.metastore.pages import get_all
 
-_WRITABLE = key_absent_condition(keys.READ_ONLY_SITE)
+SITE_IS_WRITABLE = key_absent_condition(keys.READ_ONLY_SITE)
+"""A change to objects that does not go through `Transactions.run` must add this condition itself."""
 _OBJECT_CHANGES = (*OBJECT_FAMILIES, keys.RUNNING_REWINDS)
 
 
@@ -55,7 +56,7 @@ class SiteFence:
         if not writes:
             return await send(txn)
         if not (self.seems_read_only and await self.is_read_only()):
-            outcome = await send(Txn((*txn.compares, _WRITABLE), txn.success, txn.failure))
+            outcome = await send(Txn((*txn.compares, SITE_IS_WRITABLE), txn.success, txn.failure))
             if outcome.succeeded or not outcome.certain or not await self.is_read_only():
                 return outcome
         if any(key.startswith(_OBJECT_CHANGES) for key in writes):

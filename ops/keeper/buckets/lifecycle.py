@@ -26,6 +26,7 @@ from gateway.metadata.errors import GarbageBacklogged, MetadataError
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.objects import version_txns, versions
 from gateway.metadata.records import RecordError
+from gateway.metadata.sites.fence import SITE_IS_WRITABLE
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.garbage_backlog import count_garbage_entries
 from ops.config.environment import LIFECYCLE_DAY_SECONDS
@@ -288,6 +289,7 @@ class Lifecycle(RulePass):
             built = await gather_all(build(entry, version) for version in some)
             txns = [txn for txn in built if txn is not None]
             if entry.history_settings is None:
+                txns = [Txn((*txn.compares, SITE_IS_WRITABLE), txn.success) for txn in txns]
                 batches = [[txns[at] for at in positions] for positions in plan_batches(txns)]
                 succeeded = sum([await self._commit(batch) for batch in batches])
             else:  # only `Transactions.run` records changes

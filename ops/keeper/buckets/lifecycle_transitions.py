@@ -17,6 +17,7 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.replication import is_unreplicated
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.objects.event_queue import TRANSITION_EVENT, queue_event
+from gateway.metadata.sites.fence import SITE_IS_WRITABLE
 from ops.keeper.buckets import lifecycle_due
 from ops.keeper.buckets.lifecycle_pass import (
     LifecycleContext,
@@ -152,7 +153,7 @@ class Transitions(RulePass):
                 events = queue_event(entry, TRANSITION, version.record_key, wanted, now_ms)
                 with attempt.timed():
                     is_moved = await changer.replace_record(
-                        version, wanted, (entry.unchanged,), events
+                        version, wanted, (entry.unchanged, SITE_IS_WRITABLE), events
                     )
         except StorageClassHasNoScheme:
             log.debug("the class %s has lost its scheme since the rule was created", target)

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
+from gateway.metadata.errors import SiteIsReadOnly
 from ops.keeper.framework.activity import JobActivity
 from ops.keeper.framework.job import Job, StepResult
 from placement.runtime.clock import Clock
@@ -74,7 +75,13 @@ class JobSteps:
             await job.position.load()
         if not is_leader():
             return StepResult.RUNS_ELSEWHERE
-        has_more = bool(await job.work())
+        try:
+            has_more = bool(await job.work())
+        except SiteIsReadOnly:
+            if not job.changes_objects:
+                raise
+            await self.reset()  # the site has handed over during the step
+            return StepResult.PAUSED
         await self._save_position(has_more=has_more)
         self._is_caught_up = not has_more
         return StepResult.MORE_DUE if has_more else StepResult.CAUGHT_UP

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from gateway.metadata.errors import SiteIsReadOnly
 from gateway.metadata.records import CurrentMapEpochRecord as Position
 from ops.keeper.framework.job import Job, StepResult
 from ops.keeper.framework.position import SavedPosition
@@ -102,3 +103,12 @@ def test_only_a_rebuild_that_advances_makes_other_jobs_give_way() -> None:
         clock.seconds += seconds
         reports.append(report)
         assert BackgroundJobs._is_rebuilding(jobs) == is_rebuilding, report
+
+
+async def test_a_job_that_changes_objects_pauses_if_its_site_hands_over_during_a_step() -> None:
+    work, drop = AsyncMock(side_effect=SiteIsReadOnly), AsyncMock()
+    job = Job("some", work, 1.0, drop=drop, changes_objects=True)
+    assert await JobSteps(job, TestClock(), StoreConditions()).run_step() is StepResult.PAUSED
+    drop.assert_awaited_once()
+    with pytest.raises(SiteIsReadOnly):
+        await JobSteps(Job("other", work, 1.0), TestClock(), StoreConditions()).run_step()

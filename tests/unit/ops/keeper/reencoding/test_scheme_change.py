@@ -27,7 +27,7 @@ from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
 from placement.ids import Slot
 from placement.map_changes import with_scheme, with_storage_class_retired, with_storage_class_scheme
-from placement.metastore.interface import OPERATIONS_MAX, DeleteRange, Range, Txn, prefix_end
+from placement.metastore.interface import OPERATIONS_MAX, DeleteRange, Put, Range, Txn, prefix_end
 from placement.schemes import Scheme
 from storage_node.formats.shard import decode_envelope
 from storage_node.interface import ShardOutcome
@@ -245,6 +245,22 @@ async def test_concurrent_write_wins_over_a_transition(service: Service) -> None
     assert record is not None
     assert record.storage_class == ""
     await assert_no_leaks(service)
+
+
+@pytest.mark.parametrize("rule", [to_cold(), to_cold(transitions=(), expire_days=1)])
+async def test_a_running_pass_changes_nothing_once_its_site_has_handed_over(
+    service: Service, rule: LifecycleRule
+) -> None:
+    await service.call("PutObject", "PUT", "key", BODY)
+    await with_rules(service, rule)
+    before, job = await service.record(), lifecycle_job(service)
+    await service.rig.memory.txn(Txn((), (Put(keys.READ_ONLY_SITE, b""),)))
+    await run_full_pass(job, service)
+    assert await service.record() == before
+    await assert_no_leaks(service)
+    await service.rig.memory.txn(Txn((), (DeleteRange(keys.READ_ONLY_SITE),)))
+    await run_full_pass(job, service)
+    assert await service.record() != before
 
 
 async def test_nothing_moves_after_the_rules_are_deleted(service: Service) -> None:
