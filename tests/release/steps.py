@@ -29,6 +29,14 @@ STEPS = (
     Step("soak", ("make", "soak"), PYTEST_SUMMARY),
     Step("kube-test", ("make", "kube-test"), PYTEST_SUMMARY),
     Step("endurance", (PYTHON, "-m", "tests.endurance")),
+    *(
+        Step(
+            f"large-{kind}",
+            ("make", "bench", f"ARGS=large --kinds {kind} --resume"),
+            r"^(.* targets are met)$",
+        )
+        for kind in ("serve", "etcd", "postgres")
+    ),
     Step(
         "compare",
         ("make", "bench", "ARGS=compare --json ../compare.json"),

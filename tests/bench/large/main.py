@@ -24,11 +24,13 @@ from tests.bench.large.results import (
     Comparison,
     Figure,
     StepResult,
+    find_finished_steps,
     format_results,
     load_results,
     save_results,
 )
 from tests.bench.large.store import ServeStore, Store
+from tests.release.results import FAILED_BEFORE_RESUMING
 from tests.tools.cache import PUBLIC_CACHE
 
 SIZES = {"serve": 2_000_000, "etcd": 500_000, "postgres": 500_000}
@@ -111,6 +113,11 @@ def run_kind(kind: str, options: argparse.Namespace) -> bool:
     chosen.discard("headers" if kind == "serve" else "rows")
     file = options.directory / f"{kind}-{size}.json"
     results, has_failed = load_results(file), False
+    if options.resume:
+        chosen -= find_finished_steps(results, commit := describe_commit())
+        for name, step in results.items():
+            if step.error and step.commit == commit:
+                print(f"{FAILED_BEFORE_RESUMING}: {name}: {step.error}")
     if "fill" in chosen:
         for store in stores.values():
             prepare(store)
@@ -154,6 +161,7 @@ def parse_options(arguments: Sequence[str]) -> argparse.Namespace:
         metavar="N",
         help="objects in the large store. Default: 2,000,000 for serve, 500,000 for a cluster",
     )
+    parser.add_argument("--resume", action="store_true", help="skip what this commit has finished")
     parser.add_argument("--idle-seconds", type=float, default=600.0, help="default: %(default)g")
     parser.add_argument(
         "--directory",

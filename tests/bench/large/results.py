@@ -59,6 +59,13 @@ class StepResult(msgspec.Struct):
 Results = dict[str, StepResult]
 
 
+def find_finished_steps(results: Results, commit: str) -> set[str]:
+    """Return the steps that have succeeded on a commit. Uncommitted changes match nothing."""
+    if not commit or commit.endswith("-dirty"):
+        return set()
+    return {name for name, step in results.items() if step.commit == commit and not step.error}
+
+
 def load_results(file: Path) -> Results:
     return msgspec.json.decode(file.read_bytes(), type=Results) if file.exists() else {}
 
@@ -123,4 +130,9 @@ def format_results(results: Results) -> str:
         ],
     ]
     errors = [f"FAILED {name}: {step.error}" for name, step in results.items() if step.error]
-    return "\n\n".join([*(table(rows) for rows in tables if rows), *errors])
+    verdicts = [row["met"] for rows in tables for row in rows if "met" in row]
+    summary = (
+        f"{len(results) - len(errors)} of {len(results)} steps ran to their end,"
+        f" and {verdicts.count('yes')} of {len(verdicts)} targets are met"
+    )
+    return "\n\n".join([*(table(rows) for rows in tables if rows), *errors, summary])

@@ -4,6 +4,7 @@ import subprocess
 
 import pytest
 
+from tests.bench.large.results import Comparison, StepResult, find_finished_steps, format_results
 from tests.release.__main__ import main
 from tests.release.results import evaluate_output
 from tests.release.steps import STEPS, Step
@@ -93,6 +94,20 @@ def test_a_step_that_left_out_its_work_fails():
     assert not evaluate_output(steps["test"], 0, "make: nothing to be done")[0]
     assert not evaluate_output(steps["compare"], 0, "MinIO is left out, because…\ntable")[0]
     assert evaluate_output(steps["compare"], 0, "Garage is left out of the layout three-tls")[0]
+
+
+def test_the_large_stores_resume_on_one_commit_and_report_their_targets():
+    results = {
+        "idle": StepResult("", "new", [Comparison("met", 1, 2, 2), Comparison("missed", 1, 3, 2)]),
+        "scrub": StepResult("", "new", error="timeout"),
+        "sweep": StepResult("", "old"),
+        "rows": StepResult("", "new-dirty"),
+    }
+    assert find_finished_steps(results, "new") == {"idle"}
+    assert find_finished_steps(results, "new-dirty") == set()
+    (step,) = [step for step in STEPS if step.name == "large-serve"]
+    summary = "3 of 4 steps ran to their end, and 1 of 2 targets are met"
+    assert evaluate_output(step, 1, format_results(results)) == (False, summary)
 
 
 def test_a_failure_before_an_interruption_is_named():
