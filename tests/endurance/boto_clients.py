@@ -179,6 +179,13 @@ class RewindingClient(MixedClient):
         self._snapshot_number = 0
 
     def step(self) -> None:
+        with self.cluster.admin_lock:
+            if self._machines is self.cluster.primary is self.cluster.machines:
+                self._write_and_rewind()
+                return
+        super().step()  # snapshots do not follow to the other site
+
+    def _write_and_rewind(self) -> None:
         self._write_for(REWIND_AFTER_SECONDS / 3)
         self._snapshot_number += 1
         name = f"snapshot-{self._snapshot_number}"
@@ -239,6 +246,8 @@ class BurstingClient(Client):
 
     def step(self) -> None:
         for size_bytes in (*[1000] * 12, 600_000):
+            if self._machines is not self.cluster.primary:
+                return
             location = Location(setup.LIMITED, f"{self.prefix}{self.chance.randrange(20)}")
             content = self.new_content(setup.LIMITED, Piece.choose(self.chance, size_bytes))
             with contextlib.suppress(RequestFailed):

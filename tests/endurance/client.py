@@ -61,8 +61,11 @@ class Client(threading.Thread):
         self.chance = random.Random(f"{seed} {name}")
         self.keys = defaultdict[Location, KeyModel](KeyModel)
         self.stopping = threading.Event()
-        self._s3 = {machine: machine.client(cluster.credentials) for machine in cluster.machines}
-        self._machines = cluster.machines
+        self._s3 = {
+            machine: machine.client(cluster.user_credentials)
+            for machine in (*cluster.machines, cluster.standby)
+        }
+        self._machines = self.verified_site = cluster.machines
 
     def step(self) -> None:
         raise NotImplementedError
@@ -70,14 +73,17 @@ class Client(threading.Thread):
     def run(self) -> None:
         try:
             while not self.stopping.wait(self.chance.uniform(0, 2 * self.pause_seconds)):
+                if (site := self.cluster.primary) is not self.verified_site:
+                    self.verify_all(site)
+                    self.verified_site = site
                 with contextlib.suppress(RequestFailed):
                     self.step()
         except Exception:
             self.journal.report_problem(f"{self.name} has stopped: {traceback.format_exc()}")
 
-    def verify_all(self, machine: Machine) -> int:
-        """Read and list all keys through one gateway, and return the number of objects."""
-        self._machines = [machine]
+    def verify_all(self, machines: list[Machine]) -> int:
+        """Read and list all keys through these gateways, which stay in use. Count the objects."""
+        self._machines = machines
         for location in list(self.keys):
             with contextlib.suppress(RequestFailed):
                 self.read(location)
@@ -122,7 +128,9 @@ class Client(threading.Thread):
     ) -> RequestFailed:
         request = failures.FailedRequest(began, time.monotonic(), machine.name, cause, detail)
         self.journal.report_failure(request)
-        return RequestFailed(may_have_applied=cause != failures.CONNECTION_REFUSED)
+        return RequestFailed(
+            may_have_applied=cause not in (failures.CONNECTION_REFUSED, failures.READ_ONLY)
+        )
 
     def new_content(self, bucket: Bucket, *pieces: Piece) -> Content:
         """Return the content of an object whose first request has not been sent yet."""

@@ -1,7 +1,8 @@
-"""The three machines of the endurance test, their shortened timers, and the buckets."""
+"""The three machines and the standby of the endurance test, their shortened timers, and the buckets."""
 
 import json
 import math
+import threading
 import time
 from typing import Any, NamedTuple
 
@@ -11,9 +12,11 @@ from prometheus_client.parser import text_string_to_metric_families
 from ops.config.environment import LIFECYCLE_DAY_SECONDS, SNAPSHOT_SECONDS
 from ops.health.result import State
 from tests.support import warm_start
+from tests.support.aws_session import SESSION
 from tests.support.health_oracle import HealthOracle
+from tests.support.iam_clients import policy
 from tests.support.machines import PORT, Machine, start_cluster
-from tests.support.store_process import CLEAN_ENVIRONMENT
+from tests.support.store_process import CLEAN_ENVIRONMENT, NO_WAITING_FOR_LIMITS
 from tests.support.waiting import eventually
 
 DAY_SECONDS = 5
@@ -24,7 +27,7 @@ RECOVERY_SECONDS = 600.0
 COLD_CLASS = "COLD"
 ENVIRONMENT = {
     LIFECYCLE_DAY_SECONDS: str(DAY_SECONDS),
-    SNAPSHOT_SECONDS: "60",  # the drives keep all metadata changes since the last but one snapshot
+    SNAPSHOT_SECONDS: "240",  # the drives keep all changes since the last but one snapshot
 }
 CONSTANTS = {"ops.keeper.gc.sweep.EVERY_SECONDS": 60.0}
 
@@ -47,7 +50,8 @@ RECYCLED = Bucket("recycled", is_encrypted=True, is_versioned=True, has_history=
 """Lifecycle rules transition and delete the noncurrent versions of this bucket."""
 EXPIRING = Bucket("expiring", "on", has_history=True, lifetime_seconds=EXPIRY_DAYS * DAY_SECONDS)
 LIMITED = Bucket("limited")
-BUCKETS = (PLAIN, REWOUND, VERSIONED, RECYCLED, EXPIRING, LIMITED)
+OLD = Bucket("old")
+BUCKETS = (PLAIN, REWOUND, VERSIONED, RECYCLED, EXPIRING, LIMITED, OLD)
 
 _ABORT_RULE = {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": ABORT_DAYS}}
 _RULES: dict[Bucket, dict[str, Any]] = {
@@ -68,25 +72,45 @@ class AdminFailed(Exception):
     """An `ostraka admin` command exited with an error."""
 
 
+class StandbyMachine(Machine):
+    """A machine that runs `ostraka serve`."""
+
+    def command(self, *options: str) -> list[str]:
+        words = ["serve", str(self.state), "--drives", "3", "--workers", "1", *options]
+        return [*words, "--bind", self.address, "--port", str(PORT), "--admin-port", "0"]
+
+
+def run_admin(machine: Machine, *words: str) -> str:
+    """Run an admin command in a new process. Unlike `Machine.admin`, this is thread-safe."""
+    environment = CLEAN_ENVIRONMENT | {"OSTRAKA_DIR": str(machine.state)}
+    done = warm_start.run(["admin", *words], environment, RECOVERY_SECONDS)
+    if done.returncode:
+        raise AdminFailed(f"ostraka admin {' '.join(words)}: {done.stderr}{done.stdout}")
+    return done.stdout
+
+
 class Cluster:
     """Three machines. The first is never restarted, so that its processes would show a leak."""
 
-    def __init__(self, machines: list[Machine]) -> None:
-        """Start the machines, and wait until the state is `ok`."""
-        self.machines, self.first = machines, machines[0]
-        for machine in machines:
+    def __init__(self, machines: list[Machine], standby: Machine) -> None:
+        """Start the three machines, and wait until the state is `ok`."""
+        self.machines, self.first, self.standby = machines, machines[0], standby
+        self.primary = machines
+        """The gateways of the site that accepts writes."""
+        self.admin_lock = threading.Lock()
+        """Keeps the primary and root's keys unchanged from a snapshot until the rewind to it."""
+        for machine in (*machines, standby):
             machine.constants, machine.environment = dict(CONSTANTS), dict(ENVIRONMENT)
+        machines[-1].constants |= NO_WAITING_FOR_LIMITS  # so that some requests are rejected
         start_cluster(machines, "--scheme", "4+2")
         self.credentials = self.first.state / "credentials.json"
+        self.user_credentials = self.first.folder / "user.json"
+        """The clients' keys. Unlike root's, they work at both sites and after a rotation."""
         self.await_ok()
+        self._create_user()
 
-    def admin(self, *words: str) -> Any:
-        """Run an admin command in a new process. Unlike `Machine.admin`, this is thread-safe."""
-        environment = CLEAN_ENVIRONMENT | {"OSTRAKA_DIR": str(self.first.state)}
-        done = warm_start.run(["admin", *words, "--json"], environment, RECOVERY_SECONDS)
-        if done.returncode:
-            raise AdminFailed(f"ostraka admin {' '.join(words)}: {done.stderr}{done.stdout}")
-        return json.loads(done.stdout)
+    def admin(self, *words: str, at: Machine | None = None) -> Any:
+        return json.loads(run_admin(at or self.first, *words, "--json"))
 
     def await_ok(self) -> list[str]:
         """Wait until every machine reports `ok`, and return the problem codes seen until then.
@@ -156,6 +180,22 @@ class Cluster:
         except AdminFailed:
             if name in [each["name"] for each in self.admin("bucket", "snapshot", "list", bucket)]:
                 raise
+
+    def _create_user(self) -> None:
+        root, user = json.loads(self.credentials.read_text()), {"UserName": "application"}
+        iam: Any = SESSION.client(
+            "iam",
+            endpoint_url=self.first.url,
+            aws_access_key_id=root["access_key"],
+            aws_secret_access_key=root["secret_key"],
+            region_name="us-east-1",
+        )
+        iam.create_user(**user)
+        document = policy("Allow", ["s3:*", "s3:ReadObjectHistory"])
+        iam.put_user_policy(**user, PolicyName="all", PolicyDocument=document)
+        key = iam.create_access_key(**user)["AccessKey"]
+        keys = {"access_key": key["AccessKeyId"], "secret_key": key["SecretAccessKey"]}
+        self.user_credentials.write_text(json.dumps(keys))
 
     def _await_history_deleted(self, bucket: str) -> None:
         eventually(

@@ -11,6 +11,9 @@ CONNECTION_BROKEN = "connection broken"
 TIMEOUT = "timeout"
 RCLONE_FAILED = "rclone failed"
 ADMIN_FAILED = "admin command failed"
+READ_ONLY = "403 SiteIsReadOnly"
+SWITCH = "switch"
+"""Takes the place of a machine's name in the period in which the sites swap their roles."""
 _CAUSES_OF_OUTAGES = (CONNECTION_BROKEN, TIMEOUT, RCLONE_FAILED, ADMIN_FAILED, "503 ")
 _CRASH = re.compile(r"Traceback \(most recent call last\)|Fatal Python error|^panic: ")
 
@@ -36,13 +39,16 @@ class FaultPeriod(NamedTuple):
 def is_excused(request: FailedRequest, faults: Iterable[FaultPeriod]) -> bool:
     """Return whether a request failed during or just after a fault, in a way that fits an outage.
 
-    No fault excuses an internal error, a 4xx status, or a closed port on another machine.
+    No fault excuses an internal error, a 4xx status, or a closed port on another machine. Only a
+    switch excuses a read-only site.
     """
     machines = {
         fault.machine
         for fault in faults
         if fault.began <= request.ended and request.began <= fault.ended + RECENT_SECONDS
     }
+    if request.cause == READ_ONLY:
+        return SWITCH in machines
     if request.cause == CONNECTION_REFUSED:
         return request.machine in machines
     return bool(machines) and request.cause.startswith(_CAUSES_OF_OUTAGES)

@@ -71,6 +71,11 @@ class ProcessSampler(threading.Thread):
                         rows.writerow((time.strftime("%F %T"), machine.name, *sample))
                         self._series[sample.pid].append(sample)
 
+    def follow_restarted_etcd(self) -> None:
+        """Check the first machine's current etcd and its supervisor, instead of the first ones."""
+        now = {each.name: each for each in sample_processes(self._machines[0])}
+        self._at_start = [now[old.name] if "etcd" in old.name else old for old in self._at_start]
+
     def check(self, journal: Journal) -> str:
         """Report the first machine's processes that leak or have exited, and return the figures."""
         running = {sample.pid for sample in sample_processes(self._machines[0])}

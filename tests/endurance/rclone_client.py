@@ -57,16 +57,16 @@ class RcloneClient(Client):
         return Location(PLAIN, self.prefix + name)
 
     def _run(self, *words: str) -> None:
-        machine, began = self.chance.choice(self.cluster.machines), time.monotonic()
-        root = json.loads(self.cluster.credentials.read_text())
+        machine, began = self.chance.choice(self._machines), time.monotonic()
+        user = json.loads(self.cluster.user_credentials.read_text())
         environment = CLEAN_ENVIRONMENT | {
             "RCLONE_CONFIG": os.devnull,
             "RCLONE_CONFIG_S3_TYPE": "s3",
             "RCLONE_CONFIG_S3_PROVIDER": "Other",
             "RCLONE_CONFIG_S3_ENDPOINT": machine.url,
             "RCLONE_CONFIG_S3_REGION": "us-east-1",
-            "RCLONE_CONFIG_S3_ACCESS_KEY_ID": root["access_key"],
-            "RCLONE_CONFIG_S3_SECRET_ACCESS_KEY": root["secret_key"],
+            "RCLONE_CONFIG_S3_ACCESS_KEY_ID": user["access_key"],
+            "RCLONE_CONFIG_S3_SECRET_ACCESS_KEY": user["secret_key"],
             "AWS_EC2_METADATA_DISABLED": "true",
             "NO_PROXY": machine.address,
         }

@@ -1,8 +1,10 @@
-"""The phases of an endurance run: load with faults, the final read, and the deletion of all data."""
+"""The phases of an endurance run: filling, load with faults, the final read, and deletion."""
 
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 from tests.endurance import cluster as setup
@@ -12,12 +14,14 @@ from tests.endurance.cluster import Cluster, read_metrics
 from tests.endurance.failures import find_crashes
 from tests.endurance.faults import FaultKind, check_internal_errors, inject, plan_faults
 from tests.endurance.journal import Journal
+from tests.endurance.old_objects import OldObjects
+from tests.endurance.procedures import await_copy, pair_sites, rotate_secrets, switch_to
 from tests.endurance.processes import ProcessSampler
 from tests.endurance.rclone_client import RcloneClient
 from tests.endurance.space import describe_leftovers, measure_drives
 
 MIXED_CLIENTS = 4
-SPACE_RETURN_SECONDS = 900.0
+SPACE_RETURN_SECONDS = 1800.0
 OVERDUE_SECONDS = 120.0
 """How long after their time objects, uploads and history may still exist."""
 ORPHANED_FRACTION_MAX = 0.05
@@ -39,7 +43,10 @@ REQUIRED_COUNTS = (
     "reads of transitioned objects",
     "reads of encrypted objects",
     "reads of snapshots",
+    "reads of old objects",
     "rewinds",
+    "rotations",
+    "switches",
     "rclone rounds",
     "rate-limited requests",
     *_REQUIRED_METRICS,
@@ -50,7 +57,9 @@ REQUIRED_COUNTS = (
 class EnduranceRun:
     """Each phase reports failed checks to the journal, and adds its results to `figures`."""
 
-    def __init__(self, cluster: Cluster, journal: Journal, seed: int, figures: list[str]) -> None:
+    def __init__(
+        self, cluster: Cluster, journal: Journal, seed: int, objects: int, figures: list[str]
+    ) -> None:
         self._cluster, self._journal, self._seed, self._figures = cluster, journal, seed, figures
         self._empty = measure_drives(cluster.machines)
         kinds: dict[str, type[Client]] = {
@@ -59,16 +68,25 @@ class EnduranceRun:
             "bursting": BurstingClient,
             "rclone": RcloneClient,
         }
+        self._old = OldObjects(objects, seed, cluster, journal)
         self._clients = [kind(name, seed, cluster, journal) for name, kind in kinds.items()]
+        self._clients.append(self._old)
+
+    def fill(self) -> None:
+        self._cluster.create_buckets()
+        self._old.fill()
+        self._journal.note(f"{self._old.count} old objects are written")
+        pair_sites(self._cluster)
+        self._journal.note("the standby is complete")
+        self._cluster.await_ok()
 
     def apply_load(self, seconds: float, samples: Path) -> None:
-        self._cluster.create_buckets()
         sampler = ProcessSampler(self._cluster.machines, samples)
         threads: list[Client | ProcessSampler] = [sampler, *self._clients]
         for thread in threads:
             thread.start()
         try:
-            self._inject_faults(seconds)
+            self._inject_faults(seconds, sampler)
         finally:
             for thread in threads:
                 thread.stopping.set()
@@ -84,14 +102,18 @@ class EnduranceRun:
     def read_everything(self) -> None:
         self._cluster.admin("limit", "clear", "bucket", setup.LIMITED.name)
         self._cluster.await_ok()
+        await_copy(self._cluster, standby := self._cluster.standby)
         counts = []
         with ThreadPoolExecutor(len(self._clients)) as pool:
-            for machine in self._cluster.machines:
-                reads = [pool.submit(client.verify_all, machine) for client in self._clients]
+            for machine in (*self._cluster.machines, standby):
+                reads = [pool.submit(client.verify_all, [machine]) for client in self._clients]
                 counts.append(sum(read.result() for read in reads))
                 self._journal.note(f"{counts[-1]} objects were read through {machine.name}")
+        for site in (self._cluster.machines, [standby]):
+            self._old.read_each_once(site)
         self._figures.append(
             f"{min(counts)} objects read back through each gateway,"
+            f" and {self._old.count} old ones at each site,"
             f" {self._journal.counts['mismatches']} lost or wrong"
         )
 
@@ -116,19 +138,30 @@ class EnduranceRun:
         for machine in self._cluster.machines:
             check_internal_errors(machine, self._journal)
 
-    def _inject_faults(self, seconds: float) -> None:
-        end, has_quarantine = time.monotonic() + seconds, True
+    def _inject_faults(self, seconds: float, sampler: ProcessSampler) -> None:
+        """Inject faults, and between them run each procedure once its part of the time has passed."""
+        began = time.monotonic()
+        end = began + seconds
+        procedures: list[tuple[float, Callable[[], None]]] = [
+            (0.15, partial(rotate_secrets, self._cluster, self._journal)),
+            (0.15, sampler.follow_restarted_etcd),
+            (0.5, self._end_quarantine),
+            (0.6, self._switch_and_return),
+        ]
         for fault in plan_faults(self._seed):
             is_last = time.monotonic() + fault.quiet_seconds + fault.seconds > end
             time.sleep(max(0, end - time.monotonic()) if is_last else fault.quiet_seconds)
             self._count_from_metrics()
-            self._journal.note(f"the drives hold {measure_drives(self._cluster.machines)}")
-            if has_quarantine and time.monotonic() > end - seconds / 2:
-                self._end_quarantine()
-                has_quarantine = False
+            while procedures and time.monotonic() > began + procedures[0][0] * seconds:
+                procedures.pop(0)[1]()
             if is_last:
                 return
             inject(fault, self._cluster, self._journal)
+
+    def _switch_and_return(self) -> None:
+        for site in ([self._cluster.standby], self._cluster.machines):
+            switch_to(site, self._cluster, self._clients, self._journal)
+        self._cluster.await_ok()
 
     def _end_quarantine(self) -> None:
         """Check the orphans of the first half of the run, and have the sweep delete all from now on.
@@ -178,7 +211,8 @@ class EnduranceRun:
         faults = ", ".join(f"{kind}: {counts[kind]}" for kind in FaultKind)
         causes = ", ".join(f"{cause}: {count}" for cause, count in failures.most_common())
         return [
-            f"{len(self._journal.faults)} faults ({faults})",
+            f"{sum(counts[kind] for kind in FaultKind)} faults ({faults})",
+            f"rotations: {counts['rotations']}, switches: {counts['switches']}",
             f"{counts['requests']} requests, {counts['bytes written'] / 2**30:.1f} GiB written,"
             f" {counts['rewinds']} rewinds, {counts['rate-limited requests']} rate-limited,"
             f" {failures.total()} failed" + (f" ({causes})" if causes else ""),
@@ -186,6 +220,6 @@ class EnduranceRun:
 
 
 def check_logs(folder: Path, journal: Journal) -> None:
-    for log in sorted(folder.glob("m*/output*")):
+    for log in sorted(folder.glob("*/output*")):
         if lines := find_crashes(log.read_text(errors="replace").splitlines()):
             journal.report_problem(f"{log} has {len(lines)} tracebacks, first in line {lines[0]}")

@@ -5,7 +5,9 @@ from itertools import islice
 
 from tests.endurance.failures import (
     CONNECTION_REFUSED,
+    READ_ONLY,
     RECENT_SECONDS,
+    SWITCH,
     FailedRequest,
     FaultPeriod,
     find_crashes,
@@ -33,6 +35,12 @@ def test_a_fault_excuses_only_the_errors_of_an_outage() -> None:
     assert is_excused(FailedRequest(110, 111, "m2", CONNECTION_REFUSED), FAULTS)
     for cause in (CONNECTION_REFUSED, "500 InternalError", "404 NoSuchBucket", "wrong checksum"):
         assert not is_excused(FailedRequest(110, 111, "m1", cause), FAULTS), cause
+
+
+def test_only_a_switch_excuses_a_read_only_site() -> None:
+    request = FailedRequest(110, 111, "m2", READ_ONLY)
+    assert not is_excused(request, FAULTS)
+    assert is_excused(request, [FaultPeriod(100, 120, SWITCH)])
 
 
 def test_tracebacks_and_panics_are_found() -> None:
