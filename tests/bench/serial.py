@@ -31,7 +31,7 @@ from tests.bench.__main__ import ROOT, Row, table
 from tests.bench._lock_clock import LockClock
 from tests.bench.large.store import SLOWEST_SCRUB
 from tests.support.machines import killed_at_the_end, new_machines, start_cluster
-from tests.support.releases import ROLLBACK_RELEASE, extract_release
+from tests.support.releases import LAST_RELEASE, extract_release
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
 from tests.support.waiting import eventually
 
@@ -244,7 +244,7 @@ def main() -> None:
         default=[default_process_count(CORES, DRIVES)],
         help=f"numbers of processes that hold a machine's drives (default: as on {CORES} cores)",
     )
-    parser.add_argument("--against", default=ROLLBACK_RELEASE, metavar="COMMIT")
+    parser.add_argument("--against", default=LAST_RELEASE, metavar="COMMIT")
     parser.add_argument("--rounds", type=int, default=6)
     parser.add_argument(
         "--quick", dest="rounds", action="store_const", const=1, help="run only one round"

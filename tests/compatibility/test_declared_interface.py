@@ -9,27 +9,27 @@ from tests.compatibility.checkout import Checkout
 from tests.compatibility.comparison import assert_compatible, assert_plausible, find_breaks
 from tests.helm import generate
 from tests.helm.toolbox import run_helm, toolbox_or_skip
-from tests.support.releases import LAST_RELEASE, RELEASES, ROOT, extract_release
+from tests.support.releases import RELEASES, ROOT, extract_release
 
 pytestmark = pytest.mark.timeout(600)
 
 COUNTS_MIN = {
-    "commands": (90, 100, 120),
-    "options": (450, 550, 700),
-    "variables": (12, 14, 30),
-    "routes": (30, 40, 55),
-    "request fields": (40, 60, 90),
-    "response fields": (0, 0, 900),
-    "S3 operations": (85, 85, 90),
-    "IAM operations": (85, 85, 85),
-    "MinIO admin routes": (0, 15, 25),
-    "metrics": (75, 80, 110),
-    "alerts": (25, 25, 40),
-    "problem codes": (0, 0, 65),
-    "S3 and IAM error codes": (100, 100, 100),
-    "admin error and notice codes": (15, 15, 150),
-    "chart schema": (320, 320, 350),
-    "chart values": (220, 220, 250),
+    "commands": (90, 100, 120, 120),
+    "options": (450, 550, 700, 700),
+    "variables": (12, 14, 30, 30),
+    "routes": (30, 40, 55, 55),
+    "request fields": (40, 60, 90, 90),
+    "response fields": (0, 0, 900, 900),
+    "S3 operations": (85, 85, 90, 90),
+    "IAM operations": (85, 85, 85, 85),
+    "MinIO admin routes": (0, 15, 25, 25),
+    "metrics": (75, 80, 110, 110),
+    "alerts": (25, 25, 40, 40),
+    "problem codes": (0, 0, 65, 65),
+    "S3 and IAM error codes": (100, 100, 100, 100),
+    "admin error and notice codes": (15, 15, 150, 150),
+    "chart schema": (320, 320, 350, 350),
+    "chart values": (220, 220, 250, 250),
 }
 """For each of `RELEASES`, a little less than it has. 0 means that it declares no such items."""
 _UNUSED_CODE = "The first release listed this code, but never sent it."
@@ -57,7 +57,7 @@ for _commit in RELEASES[:2]:
 @pytest.mark.parametrize(
     "commit",
     [
-        pytest.param(each, marks=pytest.mark.faults if each == LAST_RELEASE else pytest.mark.soak)
+        pytest.param(each, marks=pytest.mark.soak if each in RELEASES[:2] else pytest.mark.faults)
         for each in RELEASES
     ],
 )

@@ -20,12 +20,12 @@ pytestmark = [pytest.mark.soak, pytest.mark.timeout(1800)]
 
 DEPLOYMENTS = {"serve": observe_serve, "cluster": observe_cluster}
 COUNTS_MIN = {
-    "command output": (300, 400, 800),
-    "API responses": (250, 400, 800),
-    "event fields": (25, 25, 40),
-    "exported metrics": (70, 70, 100),
-    "access log fields": (14, 14, 14),
-    "audit log fields": (0, 15, 15),
+    "command output": (300, 400, 800, 800),
+    "API responses": (250, 400, 800, 800),
+    "event fields": (25, 25, 40, 40),
+    "exported metrics": (70, 70, 100, 100),
+    "access log fields": (14, 14, 14, 14),
+    "audit log fields": (0, 15, 15, 15),
 }
 """For each of `RELEASES`, less than either deployment shows. 0 means that it has no such items."""
 HARMLESS: dict[str, dict[str, str]] = {}

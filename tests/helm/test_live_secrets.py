@@ -14,7 +14,7 @@ import yaml  # type: ignore[import-untyped]
 from tests.helm.generate import CHART
 from tests.helm.test_live import make_namespace, secrets, server  # noqa: F401
 from tests.kube.programs import TOOLS, CommandFailed, install_kubernetes, run
-from tests.support.releases import ROLLBACK_RELEASE, extract_release
+from tests.support.releases import LAST_RELEASE, extract_release
 
 pytestmark = [pytest.mark.kube, pytest.mark.timeout(900)]
 VALUES = "console.enabled=true,provisioning.enabled=true,provisioning.users[0].name=ann"
@@ -98,7 +98,7 @@ def space(server, request, tmp_path):  # noqa: F811
 @pytest.fixture(scope="module")
 def old_chart(tmp_path_factory):
     directory = tmp_path_factory.mktemp("old") / "source"
-    return extract_release(ROLLBACK_RELEASE, directory, "helm") / "helm/ostraka"
+    return extract_release(LAST_RELEASE, directory, "helm") / "helm/ostraka"
 
 
 @pytest.mark.parametrize("way", WAYS)

@@ -28,11 +28,11 @@ from tests.kube.release import (
     is_terminating,
 )
 from tests.kube.site import Site, Version, identities, require_replaced, retry, retry_admin
-from tests.support.releases import LAST_RELEASE, RELEASES, ROLLBACK_RELEASE
+from tests.support.releases import LAST_RELEASE, RELEASE_0_2, RELEASES
 from tests.support.waiting import eventually
 
 NOTHING, CURRENT = "nothing", "current"
-OLDER_RELEASE = RELEASES[-2]
+OLDER_RELEASE = RELEASES[1]
 
 
 @dataclass(frozen=True)
@@ -287,13 +287,13 @@ def uninstall(site: Site) -> None:
 SINGLE, POSTGRES = ("single",), ("postgres",)
 ON_ETCD = ("3x4", "6x2")
 CLUSTERS = (*ON_ETCD, *POSTGRES)
-from_last_release = partial(Scenario, needs=LAST_RELEASE, is_clean=False)
+from_release_0_2 = partial(Scenario, needs=RELEASE_0_2, is_clean=False)
 from_older_release = partial(Scenario, needs=OLDER_RELEASE, is_clean=False)
 on_machines = partial(Scenario, layouts=("3x4",), loses_node=True, is_private=True)
 on_network_volumes = partial(on_machines, setup=machines.install_on_network_volumes)
 with_tls = partial(Scenario, layouts=("3x4",), setup=secured.install)
 with_secrets = partial(Scenario, layouts=("3x4",), setup=syncs.install_with_helm)
-from_rollback_release = partial(with_secrets, needs=ROLLBACK_RELEASE, is_clean=False)
+from_last_release = partial(with_secrets, needs=LAST_RELEASE, is_clean=False)
 
 STAGES = {
     "restarts": (
@@ -335,10 +335,10 @@ STAGES = {
     ),
     "syncs": (with_secrets("sync", syncs.sync_repeatedly, setup=syncs.install_with_sync),),
     "synced-release": (
-        from_rollback_release("sync-upgrade", syncs.sync_repeatedly, setup=syncs.install_with_sync),
+        from_last_release("sync-upgrade", syncs.sync_repeatedly, setup=syncs.install_with_sync),
     ),
     "pruned-release": (
-        from_rollback_release(
+        from_last_release(
             "sync-prune",
             syncs.restore_pruned_secrets,
             setup=syncs.install_with_sync,
@@ -346,9 +346,9 @@ STAGES = {
             is_private=True,
         ),
     ),
-    "rollback": (from_rollback_release("rollback", syncs.roll_back, layouts=("3x4", *SINGLE)),),
+    "rollback": (from_last_release("rollback", syncs.roll_back, layouts=("3x4", *SINGLE)),),
     "rotation": (
-        from_rollback_release(
+        from_last_release(
             "rotate-secrets",
             rotation.rotate_and_roll_back,
             layouts=("3x4", *SINGLE),
@@ -357,11 +357,11 @@ STAGES = {
         ),
     ),
     "earlier-image": (
-        from_rollback_release("earlier-image", helm_test, setup=install_image_with_current_chart),
+        from_last_release("earlier-image", helm_test, setup=install_image_with_current_chart),
     ),
     "last-release": (
-        from_last_release("upgrade", with_history(upgrade), CLUSTERS),
-        from_last_release(
+        from_release_0_2("upgrade", with_history(upgrade), CLUSTERS),
+        from_release_0_2(
             "upgrade-and-lose-metadata", with_history(upgrade_and_lose_metadata), SINGLE
         ),
     ),

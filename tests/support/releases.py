@@ -6,11 +6,12 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-RELEASES = ("b2b7d5b", "5d71307a", "3b6c4af5")
+RELEASES = ("b2b7d5b", "5d71307a", "3b6c4af5", "15f81247")
 """The commits of the earlier releases, oldest first."""
 LAST_RELEASE = RELEASES[-1]
-ROLLBACK_RELEASE = "15f81247"
-"""The commit of 0.3.0, to which a store can return until its upgrade is finished."""
+"""The release to which a store can return until its upgrade is finished."""
+RELEASE_0_2 = RELEASES[2]
+"""The commit of 0.2.0, which has bucket history but neither compression nor appends."""
 
 
 def extract_release(commit: str, directory: Path, *paths: str) -> Path:

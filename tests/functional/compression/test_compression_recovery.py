@@ -16,8 +16,9 @@ from tests.functional.conftest import empty_and_delete
 from tests.functional.drive_checks import assert_contents, locate
 from tests.functional.drives.test_drain import FAST_DRAIN, drain
 from tests.functional.importing.import_command import ImportCommand, changes
-from tests.functional.upgrades.test_cluster_upgrade import PREVIOUS_RELEASE, OldCluster
+from tests.functional.upgrades.test_cluster_upgrade import OldCluster
 from tests.support.compressible_data import compressible_bytes
+from tests.support.releases import RELEASE_0_2
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
@@ -93,7 +94,7 @@ def test_objects_survive_import_transition_repair_rebuild_and_drain(
 
 
 def test_a_cluster_refuses_compression_until_every_process_is_upgraded(tmp_path: Path) -> None:
-    cluster = OldCluster(tmp_path, PREVIOUS_RELEASE, nodes=1, gateways=1)
+    cluster = OldCluster(tmp_path, RELEASE_0_2, nodes=1, gateways=1)
     try:
         old_keeper = cluster.start().members["keeper"]
         for name in ("keeper", "gateway1"):

@@ -22,7 +22,7 @@ from tests.functional.packaging.installed_store import (
 )
 from tests.support.checkout import copy_checkout
 from tests.support.compiled_sources import PACKAGES
-from tests.support.releases import LAST_RELEASE, extract_release
+from tests.support.releases import LAST_RELEASE, RELEASE_0_2, extract_release
 from tests.support.skips import require_tool
 from tests.support.store_process import StoreProcess
 from tests.tools.recipes import CONDA_PYTHON
@@ -71,8 +71,9 @@ def test_a_clone_serves_on_conda_forges_python_without_a_compiler(tmp_path):
     check_store(programs, is_native=False)
 
 
-def test_an_upgrade_from_the_same_clone_leaves_no_module_of_the_last_release(tmp_path):
-    clone = extract_release(LAST_RELEASE, tmp_path / "clone")
+@pytest.mark.parametrize("commit", [RELEASE_0_2, LAST_RELEASE])
+def test_an_upgrade_from_the_same_clone_leaves_no_module_of_the_old_release(tmp_path, commit):
+    clone = extract_release(commit, tmp_path / "clone")
     programs = install(sys.executable, tmp_path / "env", clone)
     launcher = (*WITHOUT_VARIABLES, f"--chdir={tmp_path}")
     store = StoreProcess(tmp_path / "store", launcher=launcher, program=programs / "ostraka")

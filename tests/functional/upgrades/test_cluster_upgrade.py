@@ -26,13 +26,13 @@ from tests.support.cluster_clients import (
 )
 from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import OSTRAKA, LocalCluster, Member, accepted_variables
-from tests.support.releases import LAST_RELEASE, RELEASES, ROLLBACK_RELEASE, extract_release
+from tests.support.releases import LAST_RELEASE, RELEASE_0_2, RELEASES, extract_release
 from tests.support.store_process import PROGRAM
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(600)
 
-FIRST_RELEASE, SECOND_RELEASE, PREVIOUS_RELEASE = RELEASES[0], RELEASES[1], LAST_RELEASE
+FIRST_RELEASE, SECOND_RELEASE = RELEASES[:2]
 SETTLE_SECONDS = 120
 SETTLED = "/health/ready?settled=true"
 
@@ -103,8 +103,8 @@ def load_through(s3: Any, prefix: str, digests: dict[str, str]) -> Iterator[None
 @pytest.mark.parametrize(
     "commit",
     [
-        pytest.param(PREVIOUS_RELEASE, marks=pytest.mark.faults),
-        pytest.param(ROLLBACK_RELEASE, marks=pytest.mark.soak),
+        pytest.param(RELEASE_0_2, marks=pytest.mark.faults),
+        pytest.param(LAST_RELEASE, marks=pytest.mark.soak),
         pytest.param(SECOND_RELEASE, marks=pytest.mark.soak),
         pytest.param(FIRST_RELEASE, marks=pytest.mark.soak),
     ],
@@ -134,7 +134,7 @@ def test_cluster_is_upgraded_one_process_at_a_time(tmp_path: Path, commit: str) 
 
 @pytest.mark.faults
 def test_finished_upgrade_adds_checksums_and_shuts_out_the_first_release(tmp_path: Path) -> None:
-    """A cluster of the previous release needs neither of the two commands."""
+    """A cluster of 0.2.0 or later needs neither of the two commands."""
     cluster = OldCluster(tmp_path, FIRST_RELEASE, nodes=1, gateways=1)
     try:
         s3 = client_of(cluster.start())

@@ -12,7 +12,7 @@ from tests.support.cluster_clients import BUCKET, check_all, client_of, put_all_
 from tests.support.compiled_sources import PACKAGES
 from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import ClusterFailed, LocalCluster
-from tests.support.releases import ROLLBACK_RELEASE, extract_release
+from tests.support.releases import LAST_RELEASE, extract_release
 from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually
 
@@ -25,7 +25,7 @@ def problems_of(status):
 
 
 def test_serve_goes_back_until_the_upgrade_is_finished(tmp_path: Path) -> None:
-    release = extract_release(ROLLBACK_RELEASE, tmp_path / "release", *PACKAGES)
+    release = extract_release(LAST_RELEASE, tmp_path / "release", *PACKAGES)
     environment = {"PYTHONPATH": str(release), "PYTHONDONTWRITEBYTECODE": ""}
     directory = tmp_path / "store"
     old = StoreProcess(directory, ("--workers", "1"), environment, started_in=tmp_path)
@@ -78,7 +78,7 @@ class TwoZoneCluster(OldCluster):
 
 
 def test_a_cluster_in_two_zones_is_balanced_goes_back_and_is_finished(tmp_path: Path) -> None:
-    cluster = TwoZoneCluster(tmp_path, ROLLBACK_RELEASE, nodes=3, gateways=1, drives_per_node=3)
+    cluster = TwoZoneCluster(tmp_path, LAST_RELEASE, nodes=3, gateways=1, drives_per_node=3)
     nodes = ("node1", "node2", "node3")
 
     def problems():

@@ -9,9 +9,10 @@ from botocore.exceptions import ClientError
 
 from ops.store.map_store import MapStore
 from placement.cluster_map import EXTENDED_OBJECTS_FORMAT, NEWEST_FORMAT
-from tests.functional.upgrades.test_cluster_upgrade import PREVIOUS_RELEASE, OldCluster
+from tests.functional.upgrades.test_cluster_upgrade import OldCluster
 from tests.support.cluster_clients import BUCKET, admin, client_of, is_responding, run_as_member
 from tests.support.compressible_data import compressible_bytes
+from tests.support.releases import RELEASE_0_2
 from tests.support.small_cluster import small_cluster
 from tests.support.waiting import eventually
 
@@ -28,7 +29,7 @@ def raise_format(cluster, stored_format):
 
 
 def test_an_overlooked_old_gateway_rejects_compressed_and_appended_objects(tmp_path: Path) -> None:
-    cluster = OldCluster(tmp_path, PREVIOUS_RELEASE, nodes=1, gateways=2)
+    cluster = OldCluster(tmp_path, RELEASE_0_2, nodes=1, gateways=2)
     try:
         cluster.start()
         for name in ("keeper", "node1", "gateway1"):

@@ -1,4 +1,4 @@
-"""Machines of `ostraka up` are upgraded from the last release, one at a time and under load."""
+"""Machines of `ostraka up` are upgraded from 0.2.0, one at a time and under load."""
 
 import os
 import re
@@ -26,7 +26,7 @@ from tests.support.machines import (
     start_cluster,
 )
 from tests.support.postgres_process import PostgresCluster, require_postgres
-from tests.support.releases import LAST_RELEASE, extract_release
+from tests.support.releases import RELEASE_0_2, extract_release
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(900)
@@ -35,12 +35,12 @@ WRITER_MOVES_MAX = 20
 
 @contextmanager
 def old_machines(folder: Path, *options: str) -> Iterator[list[Machine]]:
-    """Run three machines of the last release."""
-    release = extract_release(LAST_RELEASE, folder / "release", *PACKAGES)
+    """Run three machines of 0.2.0."""
+    release = extract_release(RELEASE_0_2, folder / "release", *PACKAGES)
     with killed_at_the_end(new_machines(folder, 3)) as machines:
         for machine in machines:
             machine.environment = {"PYTHONPATH": str(release), "PYTHONDONTWRITEBYTECODE": ""}
-            # The last release names keepers after the host, and confuses writers of the same name.
+            # 0.2.0 names keepers after the host, and confuses writers of the same name.
             script = f'hostname host-{machine.name} && exec "$@"'
             machine.launcher = ("unshare", "--uts", "sh", "-c", script, "sh")
         try:
@@ -93,7 +93,7 @@ def upgrade_under_load(
 ) -> None:
     """Upgrade every machine, and check the objects, their history and the newest format.
 
-    `while_mixed` runs after each upgrade that leaves a machine of the last release.
+    `while_mixed` runs after each upgrade that leaves a machine of 0.2.0.
     """
     objects = Objects(machines[0])
     objects.await_ok(machines[0])
@@ -113,7 +113,7 @@ def upgrade_under_load(
             assert "Traceback" not in machine.output
             print_logs([machine])  # the next start overwrites the log
             machine.environment = {}
-            # The first machine's new option must not confuse those of the last release.
+            # The first machine's new option must not confuse those of 0.2.0.
             options = ("--plain-shard-transfers",) if upgraded == 1 else ()
             machine.up(*options).await_output("ready http://")
             objects.await_ok(machine)
@@ -143,7 +143,7 @@ def upgrade_under_load(
 
 
 def check_format_6(machines: Sequence[Machine], objects: Objects) -> None:
-    """Store a compressed object, and append to an object that the last release wrote."""
+    """Store a compressed object, and append to an object that 0.2.0 wrote."""
     machines[0].admin("bucket", "compression", "kept", "on")
     s3 = machines[0].client(objects.credentials)
     text = objects.bodies["text"] = compressible_bytes(2_000_000)

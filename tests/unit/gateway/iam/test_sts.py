@@ -17,7 +17,7 @@ from gateway.metadata.records import encode
 from gateway.s3.headers import format_iso8601, parse_iso8601
 from tests.support.doubles.gateway_app import context_of, s3_request
 from tests.support.doubles.metadata_doubles import OWNER, Rig
-from tests.support.releases import ROLLBACK_RELEASE, extract_release
+from tests.support.releases import LAST_RELEASE, extract_release
 
 ROLE = f"arn:aws:iam::{OWNER.account_id}:role/r"
 SPAN_MS = 3600 * 1000
@@ -183,7 +183,7 @@ async def test_release_0_3_0_reads_a_session_that_is_tied_to_a_key(tmp_path):
         "assert 'source_key' not in S.__struct_fields__;"
         "print(decode(S, sys.stdin.buffer.read()).secret)"
     )
-    release = extract_release(ROLLBACK_RELEASE, tmp_path / "release", "gateway", "placement")
+    release = extract_release(LAST_RELEASE, tmp_path / "release", "gateway", "placement")
     output = await asyncio.to_thread(
         subprocess.check_output, [sys.executable, "-c", program], cwd=release, input=encode(record)
     )
