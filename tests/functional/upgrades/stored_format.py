@@ -14,7 +14,7 @@ go into `stores/clusters`.
 | format-3 | 3b6c4af5 | etcd |
 | format-4 | 3b6c4af5 | postgres |
 | format-5 | 3b6c4af5 | history |
-| format-6 | cca8d9f3 | extended |
+| format-6 | 15f81247 | extended |
 | format-7 | the commit that added the archive | extended |
 
 Each archive holds a store that was stopped cleanly and one that was killed, each with a record of

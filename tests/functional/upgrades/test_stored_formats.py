@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.functional.sample_objects import MIB
 from tests.functional.store_contents import (
     SNAPSHOT,
     contents,
@@ -36,6 +37,7 @@ FAST_SWEEP = {
     "ops.keeper.gc.orphan_rules.RETENTION_HOURS": 0.0,
     "ops.keeper.gc.garbage.GRACE_SECONDS": 0.0,
 }
+EXTENDED_ARCHIVES = ("format-6.tar.xz", "format-7.tar.xz")
 SAMPLED_STEPS = 12
 MEMORY = Path("/dev/shm")
 MEMORY_FREE_BYTES_MIN = 1 << 30
@@ -78,6 +80,25 @@ def check_contents(store: StoreProcess, expected: dict[str, Any]) -> None:
     assert HealthOracle.of_store(store).check().writes_work
 
 
+def check_extended_objects(store: StoreProcess) -> None:
+    """Check that the objects of `fill_extended` are compressed or appended to, and can grow."""
+    s3 = store.client()
+    for kind in ("plain", "sealed", "fast"):
+        compressed = {"Bucket": "plain", "Key": f"compressed/{kind}/{2 * MIB + 7}"}
+        blobs = store.admin("object", "locate", *compressed.values())
+        assert s3.head_object(**compressed)["ContentLength"] > 2 * MIB
+        assert 0 < sum(blob["size_bytes"] for blob in blobs) < MIB
+        appended = {"Bucket": "versions", "Key": f"appended/{kind}"}
+        head = s3.head_object(**appended)
+        assert head["ContentLength"] == 132_001
+        assert head["ETag"].endswith('-7"')
+        for name in (compressed, appended):
+            body = s3.get_object(**name)["Body"].read()
+            s3.put_object(**name, Body=b"more", WriteOffsetBytes=len(body))
+            has_grown = s3.get_object(**name)["Body"].read() == body + b"more"
+            assert has_grown, name
+
+
 def archives_in(folder: Path) -> list[Any]:
     return [pytest.param(path, id=path.name[:-7]) for path in sorted(folder.glob("*.tar.xz"))]
 
@@ -90,6 +111,8 @@ def test_store_of_an_earlier_version_opens_without_loss(archive: Path, scratch: 
         expected = json.loads((scratch / ending / EXPECTED_FILE).read_text())
         with served(scratch / ending, constants=FAST_SWEEP) as store:
             check_contents(store, expected)
+            if archive.name in EXTENDED_ARCHIVES:
+                check_extended_objects(store)
 
 
 @pytest.mark.parametrize(
