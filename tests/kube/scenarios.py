@@ -359,7 +359,7 @@ STAGES = {
     "earlier-image": (
         from_last_release("earlier-image", helm_test, setup=install_image_with_current_chart),
     ),
-    "last-release": (
+    "release-0.2": (
         from_release_0_2("upgrade", with_history(upgrade), CLUSTERS),
         from_release_0_2(
             "upgrade-and-lose-metadata", with_history(upgrade_and_lose_metadata), SINGLE
