@@ -89,6 +89,17 @@ class OldCluster(LocalCluster):
         old.stop()
         start_again(self, super()._member(name, old.kind, self._new_commands[name]))
 
+    def go_back(self, name: str) -> None:
+        """Restart one process with the code of the earlier release."""
+        new = self.members[name]
+        new.stop()
+        # The saved command already has the options that a subclass adds.
+        start_again(self, OldCluster._member(self, name, new.kind, self._new_commands[name]))
+
+    def new_admin(self, *arguments: str) -> Any:
+        """Run an admin command of this checkout through the first gateway."""
+        return super().admin(*arguments, "--url", self.admin_urls[0])
+
 
 @contextmanager
 def load_through(s3: Any, prefix: str, digests: dict[str, str]) -> Iterator[None]:

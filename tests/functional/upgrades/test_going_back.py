@@ -1,14 +1,29 @@
 """An upgrade can be undone until the operator finishes it."""
 
+import hashlib
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.functional.process_faults import start_again
 from tests.functional.store_contents import contents, differences, fill, fill_extended
-from tests.functional.upgrades.test_cluster_upgrade import SETTLE_SECONDS, OldCluster, load_through
-from tests.support.cluster_clients import BUCKET, check_all, client_of, put_all_sizes
+from tests.functional.upgrades.test_cluster_upgrade import (
+    SETTLE_SECONDS,
+    SETTLED,
+    OldCluster,
+    load_through,
+)
+from tests.support.cluster_clients import (
+    BUCKET,
+    Clients,
+    admin,
+    check_all,
+    client_of,
+    is_responding,
+    put_all_sizes,
+)
 from tests.support.compiled_sources import PACKAGES
 from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import ClusterFailed, LocalCluster
@@ -16,7 +31,8 @@ from tests.support.releases import LAST_RELEASE, extract_release
 from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.faults, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
+UNFINISHED = {"number": 6, "oldest_release": "0.3.0", "is_upgrade_finished": False}
 FINISHED = {"number": 7, "oldest_release": "0.4.0", "is_upgrade_finished": True}
 
 
@@ -24,6 +40,7 @@ def problems_of(status):
     return {problem["code"]: problem for problem in status["health"]["problems"]}
 
 
+@pytest.mark.faults
 def test_serve_goes_back_until_the_upgrade_is_finished(tmp_path: Path) -> None:
     release = extract_release(LAST_RELEASE, tmp_path / "release", *PACKAGES)
     environment = {"PYTHONPATH": str(release), "PYTHONDONTWRITEBYTECODE": ""}
@@ -43,8 +60,7 @@ def test_serve_goes_back_until_the_upgrade_is_finished(tmp_path: Path) -> None:
             oracle.check(lambda health: health.state == "ok", seconds=SETTLE_SECONDS)
             fill_extended(new)
             status = new.admin("status")
-            unfinished = {"number": 6, "oldest_release": "0.3.0", "is_upgrade_finished": False}
-            assert status["format"] == unfinished
+            assert status["format"] == UNFINISHED
             command = problems_of(status)["upgrade_unfinished"]["command"]
             assert command[:4] == ["ostraka", "admin", "upgrade", "finish"]
             expected = contents(new)
@@ -61,22 +77,102 @@ def test_serve_goes_back_until_the_upgrade_is_finished(tmp_path: Path) -> None:
         assert differences(expected, contents(new)) == []
 
 
+class GatewayLoad:
+    """A client without retries for each gateway, which pauses only while its gateway restarts."""
+
+    def __init__(self, cluster: LocalCluster) -> None:
+        self._gateways = {f"gateway{n + 1}": client_of(cluster, n) for n in range(2)}
+        self._started: list[Clients] = []
+        self._running: dict[str, Clients] = {}
+        self._stacks = {name: ExitStack() for name in self._gateways}
+        self._log = b""
+        for name in self._gateways:
+            self._start(name)
+
+    def _start(self, name: str) -> None:
+        prefix = f"load {len(self._started)} of {name}"
+        clients = Clients(self._gateways[name], prefix, threads=1, pause_seconds=0.2)
+        self._started.append(clients)
+        self._running[name] = self._stacks[name].enter_context(clients)
+
+    def close(self) -> None:
+        for stack in self._stacks.values():
+            stack.close()
+
+    @contextmanager
+    def avoiding(self, name: str) -> Iterator[None]:
+        """Send no requests to this process during the block, if it is a gateway."""
+        if name in self._gateways:
+            self._stacks[name].close()
+        yield
+        if name in self._gateways:
+            self._start(name)
+
+    def check_progress(self) -> None:
+        """Append to one object through each gateway, and wait for a write of each client."""
+        before = [(each, len(each.acknowledged)) for each in self._running.values()]
+        for s3 in self._gateways.values():
+            lines = b"offset %d\n" % len(self._log) * 2000
+            s3.put_object(Bucket=BUCKET, Key="log", Body=lines, WriteOffsetBytes=len(self._log))
+            self._log += lines
+        eventually(lambda: all(c.errors or len(c.acknowledged) > n for c, n in before), 60)
+        self._check({})
+
+    def check_all_writes(self) -> None:
+        """Read every acknowledged write through each gateway."""
+        digests: dict[str, str] = {}
+        for clients in self._started:
+            digests |= clients.acknowledged
+        self._check(digests)
+
+    def _check(self, digests: dict[str, str]) -> None:
+        for s3 in self._gateways.values():
+            check_all(s3, digests | {"log": hashlib.sha256(self._log).hexdigest()})
+        assert [error for clients in self._started for error in clients.errors] == []
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(1200)
+def test_a_cluster_under_load_upgrades_goes_back_upgrades_and_finishes(tmp_path: Path) -> None:
+    cluster = OldCluster(tmp_path, LAST_RELEASE, nodes=3, gateways=2)
+
+    def restart_all(restart: Callable[[str], None]) -> None:
+        for name in ("keeper", "node1", "node2", "node3", "gateway1", "gateway2"):
+            print(restart.__name__, name)
+            with load.avoiding(name):
+                restart(name)
+            for url in cluster.node_urls:
+                eventually(partial(is_responding, url + SETTLED), SETTLE_SECONDS)
+            load.check_progress()
+
+    with cluster:
+        client_of(cluster).create_bucket(Bucket=BUCKET)
+        admin(cluster, "bucket", "compression", BUCKET, "on", "--url", cluster.admin_urls[0])
+        with closing(GatewayLoad(cluster)) as load:
+            load.check_progress()
+            restart_all(cluster.upgrade)
+            assert cluster.new_admin("status")["format"] == UNFINISHED
+            restart_all(cluster.go_back)
+            load.check_all_writes()
+            restart_all(cluster.upgrade)
+            assert cluster.new_admin("upgrade", "finish", "--wait", "60s") == FINISHED
+            load.check_progress()
+            HealthOracle.of_cluster(cluster).check(
+                lambda health: health.state == "ok" and not health.has("upgrade_unfinished"),
+                seconds=SETTLE_SECONDS,
+            )
+        load.check_all_writes()
+
+
 class TwoZoneCluster(OldCluster):
-    """Three nodes in the zones a, a and b, whose processes can return to the earlier release."""
+    """Three nodes in the zones a, a and b."""
 
     def _member(self, name, kind, command):
         zone = ("--zone", "b" if name == "node3" else "a") if kind == "node" else ()
         return super()._member(name, kind, (*command, *zone))
 
-    def go_back(self, name):
-        new = self.members[name]
-        new.stop()
-        start_again(self, super()._member(name, new.kind, self._new_commands[name]))
 
-    def new_admin(self, *arguments):
-        return LocalCluster.admin(self, *arguments, "--url", self.admin_urls[0])
-
-
+@pytest.mark.faults
 def test_a_cluster_in_two_zones_is_balanced_goes_back_and_is_finished(tmp_path: Path) -> None:
     cluster = TwoZoneCluster(tmp_path, LAST_RELEASE, nodes=3, gateways=1, drives_per_node=3)
     nodes = ("node1", "node2", "node3")
