@@ -14,22 +14,22 @@ from tests.support.releases import RELEASES, ROOT, extract_release
 pytestmark = pytest.mark.timeout(600)
 
 COUNTS_MIN = {
-    "commands": (90, 100, 120, 120),
-    "options": (450, 550, 700, 700),
-    "variables": (12, 14, 30, 30),
-    "routes": (30, 40, 55, 55),
-    "request fields": (40, 60, 90, 90),
-    "response fields": (0, 0, 900, 900),
+    "commands": (90, 100, 120, 155),
+    "options": (450, 550, 700, 880),
+    "variables": (12, 14, 30, 33),
+    "routes": (30, 40, 55, 80),
+    "request fields": (40, 60, 90, 140),
+    "response fields": (0, 0, 900, 1280),
     "S3 operations": (85, 85, 90, 90),
-    "IAM operations": (85, 85, 85, 85),
-    "MinIO admin routes": (0, 15, 25, 25),
-    "metrics": (75, 80, 110, 110),
-    "alerts": (25, 25, 40, 40),
-    "problem codes": (0, 0, 65, 65),
-    "S3 and IAM error codes": (100, 100, 100, 100),
-    "admin error and notice codes": (15, 15, 150, 150),
-    "chart schema": (320, 320, 350, 350),
-    "chart values": (220, 220, 250, 250),
+    "IAM operations": (85, 85, 85, 90),
+    "MinIO admin routes": (0, 15, 25, 45),
+    "metrics": (75, 80, 110, 120),
+    "alerts": (25, 25, 40, 45),
+    "problem codes": (0, 0, 65, 90),
+    "S3 and IAM error codes": (100, 100, 100, 110),
+    "admin error and notice codes": (15, 15, 150, 165),
+    "chart schema": (320, 320, 350, 370),
+    "chart values": (220, 220, 250, 265),
 }
 """For each of `RELEASES`, a little less than it has. 0 means that it declares no such items."""
 _UNUSED_CODE = "The first release listed this code, but never sent it."
@@ -45,6 +45,11 @@ HARMLESS = {
         "chart values: values.store.terminationGracePeriodSeconds lost default 120": _TUNED,
     },
     "5d71307a": {},
+    "15f81247": {
+        "options: ostraka admin settings set --history-max-changes requires min 0": (
+            "The minimum was 1, so every value that was valid still is."
+        ),
+    },
 }
 for _commit in RELEASES[:2]:
     HARMLESS[_commit] |= {
