@@ -13,6 +13,7 @@ from tests.compatibility.comparison import Interface, find_breaks
 from tests.compatibility.recorder import Recorder
 from tests.compatibility.store_tour import SECONDS, StoreTour
 from tests.functional.upgrades.test_cluster_upgrade import OldCluster
+from tests.support.ldap_server import ldap_server
 from tests.support.local_cluster import LocalCluster
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
@@ -102,7 +103,11 @@ def observe_serve(
 ) -> Recorder:
     options = ("--workers", "1", *log_options(checkout, folder))
     store = StoreProcess(folder / "store", options, checkout.variables, started_in=folder)
-    with checkout.start("command_runner") as runner, closing(WebhookServer()) as hook:
+    with (
+        checkout.start("command_runner") as runner,
+        closing(WebhookServer()) as hook,
+        ldap_server(folder / "slapd") as directory,
+    ):
         try:
             store.start(SECONDS)
             recorder = Recorder(
@@ -113,7 +118,7 @@ def observe_serve(
                 store.credentials,
                 store.directory,
             )
-            tour = StoreTour(recorder, folder, peer, hook)
+            tour = StoreTour(recorder, folder, peer, hook, directory)
             tour.fill()
             watch_background_jobs(recorder, {"serve": store.admin_url}, earlier)
             tour.inspect()
@@ -142,7 +147,12 @@ def observe_cluster(
     else:
         options |= {"etcd_members": 1, "drives_per_node": 6, "scheme": "4+2"}
         cluster = LocalCluster(folder / "cluster", etcd_options=["--unsafe-no-fsync"], **options)
-    with checkout.start("command_runner") as runner, closing(WebhookServer()) as hook, cluster:
+    with (
+        checkout.start("command_runner") as runner,
+        closing(WebhookServer()) as hook,
+        ldap_server(folder / "slapd") as directory,
+        cluster,
+    ):
         recorder = Recorder(
             checkout, runner, cluster.admin_urls[0], cluster.endpoints[0], cluster.credentials
         )
@@ -150,7 +160,7 @@ def observe_cluster(
             "OSTRAKA_ETCD": cluster.etcd_urls[0],
             "OSTRAKA_CLUSTER_KEY_FILE": str(cluster.key_file),
         }
-        tour = StoreTour(recorder, folder, peer, hook)
+        tour = StoreTour(recorder, folder, peer, hook, directory)
         tour.fill()
         urls = {"gateway": cluster.admin_urls[0], "keeper": cluster.keeper_url}
         watch_background_jobs(recorder, urls | {"node": cluster.node_urls[0]}, earlier)

@@ -28,6 +28,8 @@ CODE_FIELDS = {"code", "reason", "event", "eventName", "source", "operation", "e
 """The fields whose values scripts match, if the value is a single word."""
 VARYING_LABELS = {"drive", "node", "code", "problem", "tolerance", "severity"}
 """The metric labels whose values depend on the run, or on the moment of the scrape."""
+DELETED_BUCKET = re.compile(r"(?<=^~DELETED/).*")
+"""The part of a deleted bucket's label that contains its random ID."""
 
 
 def describe_json(path: str, value: Any) -> Iterator[tuple[str, str]]:
@@ -170,7 +172,7 @@ class Recorder:
                 name = f"{process} {sample.name}"
                 self.offer("exported metrics", name, family.type)
                 for label, value in sample.labels.items():
-                    recorded = "*" if label in VARYING_LABELS else value
+                    recorded = "*" if label in VARYING_LABELS else DELETED_BUCKET.sub("*", value)
                     self.offer("exported metrics", name, f"{label}={recorded}")
 
     def read_access_log(self, path: Path, marker: str) -> None:

@@ -13,19 +13,20 @@ from tests.compatibility.checkout import Checkout
 from tests.compatibility.comparison import assert_compatible, assert_plausible, find_breaks
 from tests.compatibility.deployments import MOMENTARY, observe_cluster, observe_serve
 from tests.compatibility.recorder import Recorder
+from tests.support.ldap_server import needs_slapd
 from tests.support.releases import LAST_RELEASE, RELEASES
 from tests.support.store_process import StoreProcess, served
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(1800), needs_slapd]
 
 DEPLOYMENTS = {"serve": observe_serve, "cluster": observe_cluster}
 COUNTS_MIN = {
-    "command output": (300, 400, 800, 800),
-    "API responses": (250, 400, 800, 800),
-    "event fields": (25, 25, 40, 40),
-    "exported metrics": (70, 70, 100, 100),
+    "command output": (300, 400, 800, 1250),
+    "API responses": (250, 400, 800, 1200),
+    "event fields": (25, 25, 40, 44),
+    "exported metrics": (70, 70, 100, 115),
     "access log fields": (14, 14, 14, 14),
-    "audit log fields": (0, 15, 15, 15),
+    "audit log fields": (0, 15, 15, 20),
 }
 """For each of `RELEASES`, less than either deployment shows. 0 means that it has no such items."""
 HARMLESS: dict[str, dict[str, str]] = {}
@@ -78,6 +79,8 @@ NOT_RUN = {
     "ostraka admin rebuild cluster",
 }
 """The commands that need a store in a special state, so that their JSON is not compared."""
+SERVER_COMMAND = "ostraka server"
+"""It prints no result. As in MinIO, its `--json` concerns the log."""
 SCHEMA_ROUTE = "GET /api/v1/openapi.json"
 """Its content is compared as the declared interface."""
 
@@ -86,7 +89,11 @@ def test_every_route_and_json_command_of_the_last_release_is_observed(observe, r
     declared = release(LAST_RELEASE).declared
     commands = {name for name in declared["commands"] if f"{name} --json" in declared["options"]}
     exercised = {name for each in DEPLOYMENTS for name in observe(each, LAST_RELEASE).exercised}
-    assert (commands | declared["routes"].keys()) - exercised == {*NOT_RUN, SCHEMA_ROUTE}
+    assert (commands | declared["routes"].keys()) - exercised == {
+        *NOT_RUN,
+        SERVER_COMMAND,
+        SCHEMA_ROUTE,
+    }
 
 
 RENAMES = [
