@@ -22,8 +22,9 @@ from gateway.context import Context
 from gateway.domain.notifications import MINIO_EVENTS
 from gateway.domain.versions import format_version_id
 from gateway.metadata import keys
+from gateway.metadata.buckets.buckets import decode_bucket_entry
 from gateway.metadata.entries import BucketEntry, etag_text
-from gateway.metadata.errors import MetadataError, NoSuchBucket
+from gateway.metadata.errors import MetadataError
 from gateway.metadata.objects.object_changes import ObjectChange, TooManyChangeStreams
 from gateway.metadata.records import BucketRecord, decode
 from gateway.operation import Operation, ResourceKind, RouteMatch, get_principal
@@ -31,9 +32,9 @@ from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import format_iso8601, parse_digits
 from gateway.s3.message import ENDLESS, Principal, S3Request, S3Response
 from placement.buffer import Buffer
-from placement.errors import PlacementError
+from placement.errors import PlacementError, RevisionCompacted
 from placement.ids import BucketId
-from placement.metastore.interface import Range, prefix_end
+from placement.metastore.interface import Metastore, Range, RangeResult, prefix_end
 
 KEEP_ALIVE_SECONDS: Final = 0.5
 """The interval between keep-alive spaces, and between checks that the client is connected."""
@@ -158,24 +159,24 @@ class EventStream:
         lines: list[Buffer] = []
         for change in changes:
             if self._params.matches(change):
-                bucket = await self._names.look_up(change.bucket_id)
-                if bucket is not None and await self._is_visible(change.bucket_id, bucket[0]):
+                bucket = await self._names.look_up(change)
+                if bucket is not None and await self._is_visible(change, bucket[0]):
                     now_ms = self._context.metadata.now_ms()
                     lines.append(render_event(change, *bucket, now_ms=now_ms))
         return lines
 
-    async def _is_visible(self, bucket_id: BucketId, name: str) -> bool:
+    async def _is_visible(self, change: ObjectChange, name: str) -> bool:
         """Return whether the caller may see a bucket's events, until the next access check."""
         authorizer = get_authorizer(self._params.principal)
         if authorizer is None or self._entry is not None:
             return True
+        bucket_id = change.bucket_id
         if bucket_id not in self._is_visible_by_bucket:
-            try:
-                entry = await self._context.metadata.buckets.read_unchecked(name)
-            except NoSuchBucket:
-                return False  # its policy is no longer known
-            is_visible = entry.bucket_id == bucket_id and not authorizer.is_denied_on_bucket(entry)
-            self._is_visible_by_bucket[bucket_id] = is_visible
+            found = await _read_at(self._context.metadata.metastore, change, keys.bucket(name))
+            self._is_visible_by_bucket[bucket_id] = any(
+                entry.bucket_id == bucket_id and not authorizer.is_denied_on_bucket(entry)
+                for entry in (decode_bucket_entry(name, kv) for kv in found.kvs)
+            )
         return self._is_visible_by_bucket[bucket_id]
 
     async def _is_still_authorized(self) -> bool:
@@ -204,11 +205,12 @@ class _BucketNameCache:
         self.known: dict[bytes, tuple[str, BucketRecord] | None] = {}
         """The names and records by bucket ID, with None for buckets of other accounts."""
 
-    async def look_up(self, bucket_id: BucketId) -> tuple[str, BucketRecord] | None:
+    async def look_up(self, change: ObjectChange) -> tuple[str, BucketRecord] | None:
         """Return a bucket's name and its record at creation, or None if another account owns it."""
+        bucket_id = change.bucket_id
         if bucket_id not in self.known:
             prefix = keys.owned_buckets_prefix(self._account_id)
-            owned = await self._metastore.range(Range(prefix, prefix_end(prefix)))
+            owned = await _read_at(self._metastore, change, prefix, prefix_end(prefix))
             if len(self.known) >= _CACHED_BUCKET_NAMES_MAX:
                 self.known.clear()
             for kv in owned.kvs:
@@ -216,6 +218,16 @@ class _BucketNameCache:
                 self.known[record.bucket_id] = kv.key[len(prefix) :].decode(), record
             self.known.setdefault(bucket_id, None)
         return self.known[bucket_id]
+
+
+async def _read_at(
+    metastore: Metastore, change: ObjectChange, key: bytes, end: bytes | None = None
+) -> RangeResult:
+    """Read at a change's revision, because its bucket may have been deleted since then."""
+    try:
+        return await metastore.range(Range(key, end, revision=change.revision))
+    except RevisionCompacted:
+        return await metastore.range(Range(key, end))
 
 
 def render_event(change: ObjectChange, bucket: str, record: BucketRecord, *, now_ms: int) -> bytes:

@@ -68,8 +68,8 @@ async def test_stream_ends_when_the_access_key_or_permission_is_removed(
         assert len([group async for group in groups]) <= 1
 
 
-async def test_account_stream_omits_a_bucket_once_a_policy_denies_it() -> None:
-    rig = Rig()
+async def listen_to_account(rig: Rig, event: str) -> EventStream:
+    """Create the bucket `secret` and the user `u`, who listens to all buckets."""
     await rig.ready()
     metadata, context, account = rig.metadata, context_of(rig), OWNER.account_id
     await metadata.create_bucket("secret", OWNER, "us-east-1")
@@ -82,26 +82,62 @@ async def test_account_stream_omits_a_bucket_once_a_policy_denies_it() -> None:
     request = s3_request(key=None)
     request.bucket = None
     principal = attach_authorizer(context, request, identity.principal, "s3:ListenNotification")
-    params = ListenInput(principal, None, frozenset({"s3:ObjectCreated:*"}), "", "", 0)
+    params = ListenInput(principal, None, frozenset({event}), "", "", 0)
+    return EventStream(context, params, None)
 
-    async def write_and_list_reported_buckets(name: str) -> list[str]:
-        for bucket in ("secret", "bucket"):
-            entry, record = await metadata.bucket(bucket, OWNER), rig.record()
-            await metadata.commits.commit(
-                entry, entry.object_key(name), record, stored=stored(record)
-            )
-        reported: list[str] = []
-        while "bucket" not in reported:
-            events = [json.loads(bytes(line)) for line in await anext(groups) if line != b" "]
-            reported += (each["Records"][0]["s3"]["bucket"]["name"] for each in events)
-        return reported
 
-    async with asyncio.timeout(30), aclosing(EventStream(context, params, None).chunks()) as groups:
+async def read_until_event_of_bucket(groups) -> list[str]:
+    reported: list[str] = []
+    while "bucket" not in reported:
+        events = [json.loads(bytes(line)) for line in await anext(groups) if line != b" "]
+        reported += (each["Records"][0]["s3"]["bucket"]["name"] for each in events)
+    return reported
+
+
+async def deny_secret(rig: Rig) -> None:
+    deny = {"Effect": "Deny", "Action": "s3:*", "Resource": "arn:aws:s3:::secret"}
+    policy = json.dumps({**ALLOW, "Statement": [deny]})
+    await grants.put_inline_policy(
+        rig.metadata.identities, OWNER.account_id, USER, "u", "deny", policy
+    )
+
+
+async def write_to_both_buckets(rig: Rig, key: str) -> None:
+    for bucket in ("secret", "bucket"):
+        entry, record = await rig.metadata.bucket(bucket, OWNER), rig.record()
+        await rig.metadata.commits.commit(
+            entry, entry.object_key(key), record, stored=stored(record)
+        )
+
+
+async def test_account_stream_omits_a_bucket_once_a_policy_denies_it() -> None:
+    rig = Rig()
+    stream = await listen_to_account(rig, "s3:ObjectCreated:*")
+    async with asyncio.timeout(30), aclosing(stream.chunks()) as groups:
         await anext(groups)
-        assert await write_and_list_reported_buckets("a") == ["secret", "bucket"]
-        deny = {"Effect": "Deny", "Action": "s3:*", "Resource": "arn:aws:s3:::secret"}
-        policy = json.dumps({**ALLOW, "Statement": [deny]})
-        await grants.put_inline_policy(metadata.identities, account, USER, "u", "deny", policy)
+        await write_to_both_buckets(rig, "a")
+        assert await read_until_event_of_bucket(groups) == ["secret", "bucket"]
+        await deny_secret(rig)
         rig.clock.seconds += ACCESS_CHECK_INTERVAL_SECONDS
         await anext(groups)
-        assert await write_and_list_reported_buckets("b") == ["bucket"]
+        await write_to_both_buckets(rig, "b")
+        assert await read_until_event_of_bucket(groups) == ["bucket"]
+
+
+@pytest.mark.parametrize("is_denied", [False, True])
+async def test_account_stream_reports_the_last_events_of_a_deleted_bucket(is_denied: bool) -> None:
+    rig = Rig()
+    stream = await listen_to_account(rig, "s3:ObjectRemoved:*")
+    await write_to_both_buckets(rig, "a")
+    async with asyncio.timeout(30), aclosing(stream.chunks()) as groups:
+        await anext(groups)
+        if is_denied:
+            await deny_secret(rig)
+        rig.clock.seconds += ACCESS_CHECK_INTERVAL_SECONDS
+        await anext(groups)
+        for bucket in ("secret", "bucket"):
+            entry, found = await rig.metadata.lookup(bucket, "a", OWNER)
+            await rig.metadata.commits.delete(entry, entry.object_key("a"), previous=found)
+        await rig.metadata.delete_bucket("secret", OWNER)
+        expected = ["bucket"] if is_denied else ["secret", "bucket"]
+        assert await read_until_event_of_bucket(groups) == expected
