@@ -49,7 +49,7 @@ class WebsiteEndpoint:
     def __init__(self, context: Context, *, domains: Sequence[str], counts: RequestCounts) -> None:
         self._context = context
         self._counts = counts
-        self._domains = tuple(domain.lower() for domain in domains)
+        self._domains = tuple(domain.lower().removesuffix(".") for domain in domains)
 
     async def __call__(self, http: HttpRequest) -> S3Response:
         """Handle a website request, with CORS headers and with errors as HTML pages."""
@@ -86,9 +86,9 @@ class WebsiteEndpoint:
     async def _serve(self, http: HttpRequest) -> S3Response:
         if http.method not in _READ_OPERATIONS:
             raise S3Error(ErrorCode.METHOD_NOT_ALLOWED, headers={"Allow": "GET, HEAD"})
-        host = http.headers.get("host", "")
+        host = _host_without_port(http.headers.get("host", "")).removesuffix(".")
         raw_path, _ = split_path_and_query(http.target)
-        bucket = bucket_of_host(host, self._domains) or _host_without_port(host)
+        bucket = bucket_of_host(host, self._domains) or host
         http.bucket = bucket
         if _HOST_PATTERN.fullmatch(bucket) is None:
             raise S3Error(ErrorCode.NO_SUCH_BUCKET, details={"BucketName": bucket})

@@ -151,6 +151,11 @@ def test_missing_key_returns_the_error_document_with_404(browser: Browser) -> No
     assert (response.status, response.body) == (404, b"error.html")
 
 
+@pytest.mark.parametrize("host", [f"{BUCKET}.", f"{BUCKET}.web.test.:80"])
+def test_host_name_may_end_in_a_dot(browser: Browser, host: str) -> None:
+    assert browser.request("/", host=host).status == 200
+
+
 def test_private_bucket_returns_the_built_in_error_page(browser: Browser) -> None:
     response = browser.request("/page", host="closed.web.test:80")
     assert response.status == 403
