@@ -75,6 +75,7 @@ class InventoryReports:
 
     async def _run_inventory_pass(self) -> AsyncIterator[None]:
         failures: list[str] = []
+        omitted = 0
         known = {
             kv.key: kv
             async for kv in iter_keys_with_prefix(
@@ -100,8 +101,14 @@ class InventoryReports:
                     log.warning("%s", text)
                     if len(failures) < _REPORTED_FAILURES_MAX:
                         failures.append(text[:_FAILURE_LENGTH_MAX])
+                    else:
+                        omitted += 1
                     if isinstance(error, _STORE_ERRORS):
                         note_failure(error)
+        if omitted:
+            failures.append(
+                f"the keeper's log names the other failed inventory reports: {omitted} more"
+            )
         self.failures = failures
         for kv in known.values():  # progress records of deleted configurations and buckets
             await write_if_unchanged(self._metastore, kv, DeleteRange(kv.key))

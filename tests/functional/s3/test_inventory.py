@@ -230,3 +230,13 @@ def test_doctor_names_a_report_for_as_long_as_it_fails(quick: StoreProcess) -> N
     eventually(is_reported, 60)
     put(s3, "listed", configuration("nightly", "lists"))
     eventually(lambda: not is_reported(), 60)
+
+
+def test_doctor_counts_the_failed_reports_that_it_does_not_name(quick: StoreProcess) -> None:
+    s3 = quick.client()
+    s3.create_bucket(Bucket="failing")
+    to = {"Encryption": {"SSEKMS": {"KeyId": "missing"}}}
+    for number in range(12):
+        put(s3, "failing", configuration(f"report-{number}", "failing", to=to))
+    eventually(lambda: "reports: 2 more" in " ".join(quick.run_admin("doctor").output.split()), 60)
+    s3.delete_bucket(Bucket="failing")
