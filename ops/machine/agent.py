@@ -35,6 +35,7 @@ from ops.machine.directory import (
     MachineState,
     StateFile,
 )
+from ops.machine.etcd.admission import MemberAdmission
 from ops.machine.etcd.maintenance import maintain_etcd
 from ops.machine.etcd.membership import (
     MemberAction,
@@ -190,6 +191,7 @@ class Agent:
         self._membership = membership
         self._clock = SystemClock()
         self._view = MembershipView(membership, self._clock)
+        self._admission = MemberAdmission(membership, self._clock)
         self._maps = MapStore(metastore)
         self._state = state
         self._absences = OfflineMachines(self._clock, settings.grace)
@@ -418,12 +420,15 @@ class Agent:
             raise OperationFailed(advice)  # the member's data may return with the mount
         if step.action is MemberAction.ADD:
             statuses = await self._membership.maintenance.statuses()
+            self._admission.require_ready(statuses)
             await require_compatible_program(self._settings.etcd_program, statuses)
             if step.remove:
                 await api.remove(step.remove)
             self._archive_etcd_data()
             members = await api.add_learner(own.etcd_peer_url)
         if step.action in (MemberAction.ADD, MemberAction.START):
+            mine = next(m for m in members if own.etcd_peer_url in m.peer_urls)
+            await self._admission.verify_leader(mine.id)
             self._state.update(
                 etcd=EtcdBootstrap(state="existing", members=initial_cluster_option(own, members))
             )

@@ -28,6 +28,7 @@ from placement.errors import MetastoreUnavailable
 from placement.membership.location import MovePhase, read_location
 from placement.membership.records import MACHINES
 from placement.membership.rotation import CA_ROTATION
+from placement.metastore.etcd import AlarmKind, EtcdMetastore
 from placement.metastore.interface import DeleteRange, Txn, prefix_end
 from placement.metastore.postgres.ownership import DatabaseInUse, require_no_other_writer
 from placement.runtime.clock import SystemClock, SystemRandomness
@@ -153,7 +154,7 @@ def force_single_member_cluster(
     command = [*etcd_command(directory, settings, state), "--force-new-cluster"]
     had_records: list[bool] = []
     run_with_temporary_etcd(
-        command, lambda: had_records.append(asyncio.run(_reset_machine_records(directory)))
+        command, lambda: had_records.append(asyncio.run(_reset_machine_records(directory, report)))
     )
     directory.write_state(msgspec.structs.replace(state, goes_on_alone=False, others={}))
     report(
@@ -164,7 +165,7 @@ def force_single_member_cluster(
         report(DELETION_HELD_MESSAGE)
 
 
-async def _reset_machine_records(directory: MachineDirectory) -> bool:
+async def _reset_machine_records(directory: MachineDirectory, report: Report) -> bool:
     """Delete the machine records, and return whether etcd also holds the object metadata.
 
     If it does, suspend shard deletion, because that metadata may be stale.
@@ -175,6 +176,7 @@ async def _reset_machine_records(directory: MachineDirectory) -> bool:
                 directory.cluster_settings(), SystemClock(), SystemRandomness()
             )
             try:
+                await _clear_corruption_alarms(metastore, report)
                 await metastore.txn(Txn((), (DeleteRange(MACHINES, prefix_end(MACHINES)),)))
                 # The other machines may have the CA of an unfinished rotation.
                 await metastore.txn(Txn((), (DeleteRange(CA_ROTATION),)))
@@ -188,3 +190,15 @@ async def _reset_machine_records(directory: MachineDirectory) -> bool:
         raise OperationFailed(
             f"etcd does not respond. Its data in {directory.etcd_data} may be damaged"
         ) from None
+
+
+async def _clear_corruption_alarms(etcd: EtcdMetastore, report: Report) -> None:
+    """Permit writes again, now that the operator has chosen between members that differed."""
+    alarms = [one for one in await etcd.maintenance.alarms() if one.kind is AlarmKind.CORRUPT]
+    if alarms:
+        report(
+            "warning: etcd's members held different data, and this copy cannot be verified. Keep"
+            " the other machines' etcd directories until you have checked your objects"
+        )
+    for alarm in alarms:
+        await etcd.maintenance.disarm(alarm)

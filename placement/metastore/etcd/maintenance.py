@@ -166,6 +166,12 @@ class Maintenance:
             if alarm.alarm in (pb.NOSPACE, pb.CORRUPT)
         ]
 
+    async def raise_alarm(self, alarm: Alarm) -> None:
+        request = pb.AlarmRequest(
+            action=pb.AlarmRequest.ACTIVATE, memberID=alarm.member_id, alarm=alarm.kind.value
+        )
+        await self._members.read(UnaryMethod.ALARM, request.SerializeToString())
+
     async def disarm(self, alarm: Alarm) -> None:
         """Clear an alarm. etcd raises it again if its cause remains."""
         request = pb.AlarmRequest(

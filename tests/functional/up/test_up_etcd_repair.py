@@ -1,5 +1,6 @@
 """`ostraka up` keeps a damaged etcd member away from clients, and replaces it from the healthy ones."""
 
+import shutil
 import socket
 from base64 import b64decode
 from contextlib import closing
@@ -13,6 +14,7 @@ from tests.functional.etcd_faults import (
     await_in_database,
     await_replacement,
     await_success,
+    database_of,
     etcdctl,
     flip_key,
     flip_page_header,
@@ -170,3 +172,28 @@ def test_a_member_whose_port_is_taken_keeps_its_data(machines):
         eventually(lambda: victim.output.count("etcd ended with status") >= 6, 90)
     eventually(lambda: voter_ids(victim) == ids, 60)
     assert list((victim.state / "etcd").glob("removed-*")) == archived
+
+
+@pytest.mark.faults
+def test_a_new_member_does_not_copy_a_damaged_leader(cluster, machines):
+    """The copy would outvote the only healthy member."""
+    ids = voter_ids(machines[0])
+    leader = etcdctl(machines[0], "endpoint", "status")[0]["Status"]["leader"]
+    damaged, healthy, emptied = sorted(machines, key=lambda machine: ids[machine.name] != leader)
+    emptied.kill()
+    shutil.rmtree(emptied.state / "etcd" / "member")
+    flip_key(damaged, KEY.encode())
+    mark = len(damaged.output)
+    emptied.up()
+    eventually(
+        lambda: "no majority agrees" in damaged.output[mark:] or database_of(emptied).exists(), 120
+    )
+    assert not database_of(emptied).exists()
+
+    for machine in machines:
+        machine.kill()
+    healthy.up("--alone")
+    eventually(lambda: etcdctl(healthy, "put", "any", "value"), 120)
+    found = etcdctl(healthy, "get", "o/", "--prefix", "--keys-only")
+    assert any(KEY.encode() in b64decode(kv["key"]) for kv in found["kvs"])
+    cluster.close()

@@ -18,7 +18,7 @@ from ops.machine.commands import etcd_command
 from ops.machine.directory import MachineDirectory, StateFile
 from ops.machine.set_up import bootstrap_etcd
 from placement.membership.records import MachineRecord
-from placement.metastore.etcd import EtcdMember
+from placement.metastore.etcd import EtcdMember, MemberStatus
 from placement.runtime.clock import SystemClock
 from tests.support.doubles.machine_directories import first_machine
 from tests.support.doubles.memory_metastore import MemoryMetastore
@@ -129,7 +129,7 @@ def test_machine_waits_for_the_etcd_disk_to_be_mounted(
             return members
 
         async def statuses(self) -> list[Any]:
-            return []
+            return [MemberStatus(id=2, name="m2", address="m2:9104", leader=True)]
 
         async def remove(self, number: int) -> None:
             changes.append(f"remove {number}")

@@ -21,6 +21,7 @@ from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
 from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd import program as etcd_program
+from ops.machine.etcd.admission import MemberAdmission
 from ops.machine.etcd.comparison import decide_by_majority
 from ops.machine.etcd.crashes import (
     CrashRecord,
@@ -96,6 +97,9 @@ class FakeEtcd:
 
     async def compact(self, _revision):
         self.changes.append("compact")
+
+    async def raise_alarm(self, alarm):
+        self.changes.append(f"raise {alarm.kind}")
 
     async def disarm(self, alarm):
         self.changes.append(f"disarm {alarm.kind}")
@@ -271,6 +275,32 @@ def test_etcd_hashes_only_a_small_database_at_its_start(tmp_path, size_mib, is_c
     command = _prepare_member_start(directory, settings, directory.state(), CrashRecord())
     assert ("InitialCorruptCheck=true" in " ".join(command)) == is_checked
     assert "--corrupt-check-time" not in " ".join(command), "that check pauses the leader"
+
+
+@pytest.mark.parametrize(
+    ("count", "leader", "hashes", "changes"),
+    [
+        (2, 1, {"m1": BAD}, ["remove m9", "raise CORRUPT"]),
+        (3, 1, {"m1": BAD}, ["remove m9", "raise CORRUPT"]),
+        (3, 1, {"m2": BAD}, ["remove m9", "raise CORRUPT"]),
+        (3, 1, {"m1": BAD._replace(compact_revision=40)}, ["remove m9"]),
+        (3, None, {}, ["remove m9"]),
+    ],
+)
+async def test_a_learner_withdraws_unless_the_leader_is_verified(count, leader, hashes, changes):
+    members = [member(number, leader=number == leader) for number in range(1, count + 1)]
+    etcd: Any = FakeEtcd([*members, member(9, learner=True)], hashes)
+    clock = FakeClock()
+    admission = MemberAdmission(etcd, clock)
+    with pytest.raises(OperationFailed):
+        await admission.verify_leader(9)
+    assert etcd.changes == changes
+    with pytest.raises(OperationFailed):
+        admission.require_ready(members)
+    clock.seconds += 1
+    admission.require_ready(members)
+    with pytest.raises(OperationFailed):
+        admission.require_ready([member(1, alarms=(Alarm(AlarmKind.CORRUPT, 0),))])
 
 
 def maintain(name, members, turns=6):

@@ -1,0 +1,54 @@
+"""Keeps a new etcd member from copying a damaged leader, with which it would form a majority."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from ops.errors import OperationFailed
+from ops.machine.etcd.comparison import MemberComparison, compare_members, voting_members
+from ops.runtime.documentation import page_path
+from placement.metastore.etcd import Alarm, AlarmKind, EtcdMetastore, MemberStatus
+from placement.runtime.clock import Clock
+
+_RETRY_SECONDS_MAX: Final = 60.0
+_WAITING_MESSAGE: Final = (
+    "this machine's etcd member joins when the other members are shown to hold the same data."
+    f' See "Corruption" in {page_path("etcd.md")}'
+)
+
+
+class MemberAdmission:
+    """Decides whether this machine may add and start a learner."""
+
+    def __init__(self, etcd: EtcdMetastore, clock: Clock) -> None:
+        self._etcd = etcd
+        self._clock = clock
+        self._retry_at = self._retry_seconds = 0.0
+
+    def require_ready(self, members: Sequence[MemberStatus]) -> None:
+        """Raise OperationFailed during a CORRUPT alarm, or soon after a failed verification."""
+        has_alarm = any(alarm.kind is AlarmKind.CORRUPT for one in members for alarm in one.alarms)
+        if has_alarm or self._clock.monotonic() < self._retry_at:
+            raise OperationFailed(_WAITING_MESSAGE)
+
+    async def verify_leader(self, learner_id: int) -> None:
+        """Remove the unstarted learner and raise OperationFailed, unless the leader is intact.
+
+        The learner is added first because etcd allows only one, so only one machine pauses the
+        members with a comparison. It cannot stay, because it would block their repair.
+        """
+        maintenance = self._etcd.maintenance
+        members = await maintenance.statuses()
+        leaders = {member.id for member in members if member.leader}
+        if leaders and len(voting_members(members)) == 1:
+            return
+        result = await compare_members(maintenance, members) if leaders else MemberComparison()
+        if result.majority and leaders <= result.majority and not result.outliers:
+            self._retry_seconds = 0.0
+            return
+        self._retry_seconds = min(self._retry_seconds * 2 + 0.5, _RETRY_SECONDS_MAX)
+        self._retry_at = self._clock.monotonic() + self._retry_seconds
+        await self._etcd.member_api.remove(learner_id)
+        if result.disputed or result.outliers:
+            # The leader's machine then replaces the damaged member, if it can be identified.
+            await maintenance.raise_alarm(Alarm(AlarmKind.CORRUPT, 0))
+        raise OperationFailed(_WAITING_MESSAGE)
