@@ -51,7 +51,7 @@ def observe(tmp_path_factory, peer, release, current) -> Callable[[str, str], Re
     @functools.cache
     def observe_once(deployment: str, commit: str) -> Recorder:
         folder = tmp_path_factory.mktemp(f"{deployment}-{commit}-")
-        earlier = [] if commit else [observe_once(deployment, LAST_RELEASE).interface]
+        earlier = [] if commit else [observe_once(deployment, old).interface for old in RELEASES]
         checkout = release(commit) if commit else current
         recorder = DEPLOYMENTS[deployment](checkout, folder, peer, earlier)
         findings = {"interface": recorder.interface, "failures": recorder.failures}
