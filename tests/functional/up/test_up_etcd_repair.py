@@ -183,11 +183,12 @@ def test_a_new_member_does_not_copy_a_damaged_leader(cluster, machines):
     emptied.kill()
     shutil.rmtree(emptied.state / "etcd" / "member")
     flip_key(damaged, KEY.encode())
-    mark = len(damaged.output)
     emptied.up()
-    eventually(
-        lambda: "no majority agrees" in damaged.output[mark:] or database_of(emptied).exists(), 120
-    )
+
+    def has_alarm():
+        return bool((etcdctl(healthy, "alarm", "list") or {}).get("alarms"))
+
+    eventually(lambda: has_alarm() or database_of(emptied).exists(), 120)
     assert not database_of(emptied).exists()
 
     for machine in machines:
