@@ -40,6 +40,7 @@ from storage_node.drive.shard_verification import verify_shard
 from storage_node.drive.staging import ShardStager
 from storage_node.drive.supervisor import DriveConfig, DriveSupervisor, NodeConfig, OnAdopted
 from storage_node.fencing import FencingTerms
+from storage_node.formats.bad_sectors import probe_drive
 from storage_node.formats.identity import DriveRejected
 from storage_node.formats.segment_record import (
     ALL_EARLIER_RECORDS,
@@ -70,6 +71,7 @@ from storage_node.interface import (
 from storage_node.io.files import FileLayer
 from storage_node.io.flush import Flusher, open_flusher
 from storage_node.io.flush_deadlines import DiskTimeouts, FlushWatchdog
+from storage_node.io.machine_probe import MachineProbe
 from storage_node.io.offload import BlockingExecutor, ThreadBlockingExecutor
 from storage_node.stats import collect_stats
 
@@ -114,7 +116,9 @@ class Node:
         self._flusher = flusher
         self._offload = offload
         timeouts = timeouts or DiskTimeouts()
-        watchdog = FlushWatchdog(timeouts)
+        roots = config.machine_drives or [drive.path for drive in config.drives]
+        probe = MachineProbe(roots, lambda root: probe_drive(files, root), offload)
+        watchdog = FlushWatchdog(timeouts, probe)
         if cpu_pressure is None:
             cpu_pressure = meter = CpuPressureMeter()
             self.budget = NodeBudget(meter.is_cpu_busy)

@@ -11,6 +11,7 @@ import asyncio
 import msgspec
 
 from storage_node.io.flush import FlushGroup
+from storage_node.io.machine_probe import MachineProbe
 
 DEADLINE_CHECK_INTERVAL_SECONDS = 0.25
 
@@ -24,7 +25,7 @@ class DiskTimeouts(msgspec.Struct, frozen=True):
     """
     minority_factor: float = 4.0
     some_finished_seconds: float = 20.0
-    """The timeout once at least one flush of the group has finished."""
+    """The timeout once at least one flush of the group, or a test write, has finished."""
     none_finished_seconds: float = 60.0
     """The timeout while no flush of the group has finished."""
     bytes_per_second: float = 4 << 20
@@ -33,9 +34,15 @@ class DiskTimeouts(msgspec.Struct, frozen=True):
     """The timeout for disk calls other than flushes."""
 
     def limit_seconds(
-        self, count: int, ended: int, half_ended_seconds: float, size_bytes: int
+        self,
+        count: int,
+        ended: int,
+        half_ended_seconds: float,
+        size_bytes: int,
+        *,
+        machine_works: bool = False,
     ) -> float:
-        if ended == 0:
+        if ended == 0 and not machine_works:
             limit = self.none_finished_seconds
         elif 2 * ended < count:
             limit = self.some_finished_seconds
@@ -53,7 +60,10 @@ class _WatchedFlush(msgspec.Struct):
 class FlushWatchdog:
     """Waits for a node's flush groups, and fails flushes that miss their deadline."""
 
-    def __init__(self, timeouts: DiskTimeouts | None = None) -> None:
+    def __init__(
+        self, timeouts: DiskTimeouts | None = None, probe: MachineProbe | None = None
+    ) -> None:
+        self._probe = probe
         self._timeouts = timeouts or DiskTimeouts()
         self._loop = asyncio.get_running_loop()
         self._watched: dict[FlushGroup, _WatchedFlush] = {}
@@ -82,11 +92,25 @@ class FlushWatchdog:
             count, ended = len(flush.errors), len(flush.errors) - flush.pending_count
             if watched.half_ended_seconds < 0 and 2 * ended >= count:
                 watched.half_ended_seconds = elapsed
+            works = ended == 0 and self._test_machine(watched.began, now)
             limit = self._timeouts.limit_seconds(
-                count, ended, watched.half_ended_seconds, watched.size_bytes
+                count, ended, watched.half_ended_seconds, watched.size_bytes, machine_works=works
             )
             if elapsed > limit:
                 flush.expire()
         self._sweeping = bool(self._watched)
         if self._sweeping:
             self._loop.call_later(DEADLINE_CHECK_INTERVAL_SECONDS, self._expire_overdue_flushes)
+
+    def _test_machine(self, began: float, now: float) -> bool:
+        """Return whether a test write has succeeded during a long stall, or else start one.
+
+        A group may have only the stalled drive, while the writes to all others wait behind it.
+        """
+        due = began + self._timeouts.some_finished_seconds / 2
+        if self._probe is None or now < due:
+            return False
+        if self._probe.worked_at >= due:
+            return True
+        self._probe.test_next_drive(now)
+        return False

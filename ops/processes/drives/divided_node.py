@@ -87,8 +87,10 @@ class DividedNode:
         self, config: NodeConfig, locks: Sequence[DriveLock], *, keeps_log: bool
     ) -> None:
         """Open the drives under the rules of `Node.open`. Call `close` even if this fails."""
-        config = replace(config, compaction_pipe=self._pool.compaction_pipe)
         self._paths = [drive.path for drive in config.drives]
+        config = replace(
+            config, compaction_pipe=self._pool.compaction_pipe, machine_drives=tuple(self._paths)
+        )
         shares = [config.drives[number :: len(self._numbers)] for number in self._numbers]
         for number, drives in enumerate(shares):
             paths = {drive.path for drive in drives}

@@ -106,9 +106,12 @@ def test_an_unreadable_sector_is_repaired_and_its_drive_stays_in_use(
     assert_contents(store, stored)
 
 
+@pytest.mark.parametrize("processes", ["1", "6"])
 def test_a_drive_that_hangs_is_not_used_until_it_responds(
-    store: StoreProcess, disk: FaultyDisk, tmp_path: Path
+    store: StoreProcess, disk: FaultyDisk, tmp_path: Path, processes: str
 ) -> None:
+    """With a process for each drive, no group of flushes has a second drive to compare with."""
+    store.environment |= {"OSTRAKA_NODE_PROCESSES": processes}
     stored, drive = put_objects(store.start(), "before"), tmp_path / "d1"
     with disk.rule("flush", HANG, drive / "*"):
         stored |= put_objects(store, "waiting")

@@ -2,11 +2,15 @@
 
 import asyncio
 import errno
+import threading
+from contextlib import closing
 
 import pytest
 
 from storage_node.io.flush import FlushGroup
 from storage_node.io.flush_deadlines import DiskTimeouts, FlushWatchdog
+from storage_node.io.machine_probe import MachineProbe
+from storage_node.io.offload import ThreadBlockingExecutor
 
 QUICK = DiskTimeouts(
     minority_seconds=0.1,
@@ -73,3 +77,23 @@ async def test_no_flush_expires_while_all_are_slow() -> None:
         loop.call_later(0.9, flush.end, position, None)
     await watch.wait(flush)
     assert flush.errors == [None, None, None]
+
+
+@pytest.mark.parametrize("machine_works", [False, True])
+async def test_a_lone_flush_expires_early_only_if_another_drive_works(machine_works: bool) -> None:
+    stall_ended = threading.Event()
+
+    def write(root: str) -> None:
+        if root == "missing":
+            raise FileNotFoundError(root)
+        if root == "stalled" or not machine_works:
+            stall_ended.wait(60)
+
+    loop = asyncio.get_running_loop()
+    flush = FlushGroup(1, loop)
+    loop.call_later(30 if machine_works else 2, flush.end, 0, None)
+    with closing(ThreadBlockingExecutor(4)) as offload:
+        probe = MachineProbe(["stalled", "missing", "other"], write, offload)
+        await FlushWatchdog(DiskTimeouts(some_finished_seconds=0.2), probe).wait(flush)
+        stall_ended.set()
+    assert (flush.errors[0] is not None) == machine_works
