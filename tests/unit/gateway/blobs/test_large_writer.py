@@ -123,7 +123,11 @@ def write(
         try:
             await writer.receive(body or Body(data), never)
         finally:
-            await asyncio.sleep(0.05)  # the threads of a failed write exit shortly after it
+            # A failed write frees its batches only when their threads have finished.
+            for _ in range(600):
+                await asyncio.sleep(0.05)
+                if not writer._lanes:
+                    break
 
     with threads() as pools:
         writer = LargeWriter(staged, digests, memory, pools, may_end_early=early)
