@@ -116,9 +116,9 @@ class Node:
         self._flusher = flusher
         self._offload = offload
         timeouts = timeouts or DiskTimeouts()
-        roots = config.machine_drives or [drive.path for drive in config.drives]
-        probe = MachineProbe(roots, lambda root: probe_drive(files, root), offload)
-        watchdog = FlushWatchdog(timeouts, probe)
+        roots = {drive.slot: drive.path for drive in config.machine_drives or config.drives}
+        self.machine_probe = MachineProbe(roots, lambda root: probe_drive(files, root), offload)
+        watchdog = FlushWatchdog(timeouts, self.machine_probe)
         if cpu_pressure is None:
             cpu_pressure = meter = CpuPressureMeter()
             self.budget = NodeBudget(meter.is_cpu_busy)
@@ -175,6 +175,7 @@ class Node:
         that stay offline, and the number of all drives.
         """
         threads = max(OFFLOAD_THREADS, DRIVE_THREADS * len(config.drives))
+        threads += len(config.machine_drives or config.drives)  # for MachineProbe
         node = cls(
             config,
             files,
@@ -199,10 +200,14 @@ class Node:
 
     async def add_drive(self, config: DriveConfig) -> str:
         """Add a drive to the running node. Return "" on success, or the reason for failure."""
-        return await self._supervisor.add_drive(config)
+        reason = await self._supervisor.add_drive(config)
+        if not reason:
+            self.machine_probe.roots[config.slot] = config.path
+        return reason
 
     async def remove_drive(self, slot: Slot) -> None:
         """Stop using a slot's drive, so that it can be unplugged."""
+        self.machine_probe.roots.pop(slot, None)
         await self._supervisor.remove_drive(slot)
 
     def _drop_drive(self, drive: Drive) -> None:

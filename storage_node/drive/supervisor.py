@@ -149,8 +149,8 @@ class NodeConfig:
     admission: DriveAdmission | None = None
     compaction_pipe: tuple[int, int] | None = None
     """The result of `open_turn_pipe`, if other processes hold some of the machine's drives."""
-    machine_drives: tuple[str, ...] = ()
-    """The paths of all the machine's drives, if other processes hold some of them."""
+    machine_drives: tuple[DriveConfig, ...] = ()
+    """All the machine's drives, if other processes hold some of them."""
 
 
 class DriveSupervisor:

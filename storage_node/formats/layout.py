@@ -76,4 +76,5 @@ def flush_shard_directory(files: FileLayer, directory: str) -> None:
 
 def clear_tmp_directory(files: FileLayer, root: str) -> None:
     for name in files.listdir(f"{root}/{TMP}"):
-        files.unlink(f"{root}/{TMP}/{name}")
+        with contextlib.suppress(FileNotFoundError):  # a test write deletes its own file
+            files.unlink(f"{root}/{TMP}/{name}")

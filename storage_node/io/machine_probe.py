@@ -1,25 +1,26 @@
 """Shows with test writes whether a stalled flush is the fault of its drive or of the machine."""
 
 import asyncio
-import itertools
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final
 
+from placement.ids import Slot
 from storage_node.io.offload import BlockingExecutor
-
-_RUNNING_MAX: Final = 4
-"""A test write to a stalled drive holds a thread."""
 
 
 class MachineProbe:
-    """Tests the machine's drives in turn, including those of other processes."""
+    """Tests the machine's drives in turn, including those of other processes.
+
+    It holds one thread of `offload` for each stalled drive.
+    """
 
     def __init__(
-        self, roots: Sequence[str], write: Callable[[str], None], offload: BlockingExecutor
+        self, roots: Mapping[Slot, str], write: Callable[[str], None], offload: BlockingExecutor
     ) -> None:
-        self._roots = itertools.cycle(roots if len(roots) > 1 else ())
+        self.roots = dict(roots)
+        """The paths of the drives. The node updates them when a drive is added or removed."""
+        self._turn = 0
         self._write = write
         self._offload = offload
         self._running: set[str] = set()
@@ -27,8 +28,11 @@ class MachineProbe:
         """The event loop's time at the start of the latest test write that has succeeded."""
 
     def test_next_drive(self, now: float) -> None:
-        root = next(self._roots, None)
-        if root is not None and root not in self._running and len(self._running) < _RUNNING_MAX:
+        if len(self.roots) < 2:
+            return
+        root = list(self.roots.values())[self._turn % len(self.roots)]
+        self._turn += 1
+        if root not in self._running:
             self._running.add(root)
             call = self._offload(partial(self._write, root))
             call.add_done_callback(partial(self._finish, root, now))

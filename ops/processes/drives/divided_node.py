@@ -89,7 +89,7 @@ class DividedNode:
         """Open the drives under the rules of `Node.open`. Call `close` even if this fails."""
         self._paths = [drive.path for drive in config.drives]
         config = replace(
-            config, compaction_pipe=self._pool.compaction_pipe, machine_drives=tuple(self._paths)
+            config, compaction_pipe=self._pool.compaction_pipe, machine_drives=tuple(config.drives)
         )
         shares = [config.drives[number :: len(self._numbers)] for number in self._numbers]
         for number, drives in enumerate(shares):
@@ -245,6 +245,10 @@ class DividedNode:
         number = min(self._numbers, key=lambda number: len(self._states[number].reports))
         self._paths = [*(path for path in self._paths if path != config.path), config.path]
         reason = await self._processes[number].call(DriveProcess.add_drive, config)
+        if not reason:
+            await gather_all(
+                one.call(DriveProcess.add_drive_to_probe, config) for one in self._processes
+            )
         await self.refresh()
         return reason
 

@@ -185,6 +185,9 @@ class DriveProcess:
     async def add_drive(self, config: DriveConfig) -> str:
         return await self._node.add_drive(config)
 
+    async def add_drive_to_probe(self, config: DriveConfig) -> None:
+        self._node.machine_probe.roots[config.slot] = config.path
+
     async def remove_drive(self, slot: Slot) -> None:
         await self._node.remove_drive(slot)
 

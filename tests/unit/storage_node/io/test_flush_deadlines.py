@@ -7,10 +7,14 @@ from contextlib import closing
 
 import pytest
 
+from placement.ids import Slot
+from storage_node.drive.supervisor import DriveConfig
 from storage_node.io.flush import FlushGroup
 from storage_node.io.flush_deadlines import DiskTimeouts, FlushWatchdog
 from storage_node.io.machine_probe import MachineProbe
 from storage_node.io.offload import ThreadBlockingExecutor
+from tests.support.storage.faulty_nodes import faulty_node
+from tests.support.storage.nodes import until
 
 QUICK = DiskTimeouts(
     minority_seconds=0.1,
@@ -86,14 +90,31 @@ async def test_a_lone_flush_expires_early_only_if_another_drive_works(machine_wo
     def write(root: str) -> None:
         if root == "missing":
             raise FileNotFoundError(root)
-        if root == "stalled" or not machine_works:
+        if root.startswith("stalled") or not machine_works:
             stall_ended.wait(60)
 
     loop = asyncio.get_running_loop()
     flush = FlushGroup(1, loop)
     loop.call_later(30 if machine_works else 2, flush.end, 0, None)
-    with closing(ThreadBlockingExecutor(4)) as offload:
-        probe = MachineProbe(["stalled", "missing", "other"], write, offload)
+    roots = [*(f"stalled{n}" for n in range(4)), "missing", "other"]
+    with closing(ThreadBlockingExecutor(len(roots))) as offload:
+        probe = MachineProbe({Slot(n): root for n, root in enumerate(roots)}, write, offload)
         await FlushWatchdog(DiskTimeouts(some_finished_seconds=0.2), probe).wait(flush)
         stall_ended.set()
     assert (flush.errors[0] is not None) == machine_works
+
+
+async def test_added_drives_get_test_writes_and_removed_ones_do_not(tmp_path, monkeypatch):
+    written = set()
+    monkeypatch.setattr("storage_node.node.probe_drive", lambda _, root: written.add(root))
+    async with faulty_node(tmp_path) as (node, drives, _):
+        await node.remove_drive(Slot(0))
+        (added := tmp_path / "added").mkdir()
+        assert not await node.add_drive(DriveConfig(path=str(added), slot=Slot(9), may_adopt=True))
+        for _ in range(2 * len(drives)):
+            node.machine_probe.test_next_drive(0)
+
+        async def only_current_drives_were_written():
+            return written == {drive.root for drive in node.drives.values()}
+
+        await until(only_current_drives_were_written)
