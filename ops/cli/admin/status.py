@@ -69,7 +69,8 @@ def status(
                 raise typer.Exit(0 if response.drives else 1)
             time.sleep(WATCH_INTERVAL_SECONDS)
     except KeyboardInterrupt:
-        return
+        if not watch:
+            raise
 
 
 def add_target_to_commands(

@@ -1,7 +1,7 @@
 """`ostraka admin bucket changes`: prints a bucket's changes, or their counts by requester."""
 
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Annotated
 
 import typer
@@ -129,7 +129,7 @@ def _print_changes(
     path = bucket_path(bucket, "changes")
     is_first = True
     try:
-        with suppress(KeyboardInterrupt):
+        with suppress(KeyboardInterrupt) if follow else nullcontext():
             while True:
                 page = options.get(FeedPage, path, **query)
                 is_last = not (follow or page.more)
