@@ -175,6 +175,7 @@ def _prepare_machine(start: StartPlan) -> MachineSettings:
     """Prepare the machine's directory for its processes, and return its settings."""
     from ops.machine.agent import renew_certificate
     from ops.machine.conversion import convert_store
+    from ops.machine.etcd.admission import revoke_unused_admission
     from ops.machine.moving import prepare_address_change
     from ops.machine.restoring import force_single_member_cluster, restore_machine
     from ops.machine.set_up import create_cluster, detect_own_address, join_cluster
@@ -193,6 +194,7 @@ def _prepare_machine(start: StartPlan) -> MachineSettings:
             prepare_address_change(machine_directory, settings)
         if start.options.alone or machine_directory.state().goes_on_alone:
             force_single_member_cluster(machine_directory, settings, print_status)
+        revoke_unused_admission(machine_directory)
         renew_certificate(machine_directory, settings, SystemClock().now_ns())
         _print_machine(machine_directory, settings)
         return settings

@@ -42,6 +42,7 @@ from ops.machine.etcd.membership import (
     client_endpoints,
     initial_cluster_option,
     plan_membership_step,
+    rank_among_spares,
     voter_urls,
 )
 from ops.machine.etcd.peer_relay import start_relays
@@ -406,14 +407,17 @@ class Agent:
             client_endpoints(members, machines.values())
             or self._directory.endpoints.read_text().split()
         )
+        lost = self._lost_machines(machines)
         step = plan_membership_step(
             own,
             runs=self._can_run_etcd_member(),
             members=members,
             machines=machines.values(),
-            lost=self._lost_machines(machines),
+            lost=lost,
             members_max=self._settings.etcd_members,
         )
+        if not step.remove:
+            self._admission.record_no_removal_due()
         if step.action in (MemberAction.ADD, MemberAction.START) and (
             advice := self._directory.etcd_mount_error()
         ):
@@ -423,6 +427,10 @@ class Agent:
             self._admission.require_ready(statuses)
             await require_compatible_program(self._settings.etcd_program, statuses)
             if step.remove:
+                removed = next(member for member in members if member.id == step.remove)
+                if not removed.learner and own.etcd_peer_url not in removed.peer_urls:
+                    rank = rank_among_spares(own, members, machines.values(), lost)
+                    await self._admission.verify_before_removal(rank)
                 await api.remove(step.remove)
             self._archive_etcd_data()
             members = await api.add_learner(own.etcd_peer_url)

@@ -91,6 +91,18 @@ def _plan_lost_member_removal(
     return _NO_CHANGE
 
 
+def rank_among_spares(
+    own: MachineRecord,
+    members: Sequence[EtcdMember],
+    machines: Collection[MachineRecord],
+    lost: Collection[str],
+) -> int:
+    """Return how many available machines without a member come before `own`, by name."""
+    taken = {url for member in members for url in member.peer_urls}
+    spares = [m for m in machines if not (m.leaving or m.name in lost or m.etcd_peer_url in taken)]
+    return sum(machine.name < own.name for machine in spares)
+
+
 def next_member_to_remove(
     own: MachineRecord,
     *,

@@ -16,6 +16,7 @@ from ops.machine import directory as machine_folder
 from ops.machine.children import Machine
 from ops.machine.commands import etcd_command
 from ops.machine.directory import MachineDirectory, StateFile
+from ops.machine.etcd.admission import revoke_unused_admission
 from ops.machine.set_up import bootstrap_etcd
 from placement.membership.records import MachineRecord
 from placement.metastore.etcd import EtcdMember, MemberStatus
@@ -107,6 +108,22 @@ def test_a_founder_whose_data_is_moved_while_it_restarts_founds_no_second_cluste
     result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert "cannot fetch cluster info" in result.stderr
     assert not directory.has_etcd_data()
+
+
+@pytest.mark.parametrize(
+    ("state", "has_data", "starts"),
+    [("existing", False, False), ("existing", True, True), ("new", False, True)],
+)
+def test_a_learner_that_never_ran_is_admitted_again_after_a_restart(
+    tmp_path, state, has_data, starts
+):
+    """The leader may have been damaged while this machine was off."""
+    directory, settings = first_machine(tmp_path)
+    StateFile(directory).update(etcd=machine_folder.EtcdBootstrap(state=state, members="m1=url"))
+    if has_data:
+        put_etcd_data(directory, "all keys")
+    revoke_unused_admission(directory)
+    assert ("etcd" in Machine(directory, settings)._wanted_programs()) == starts
 
 
 def test_machine_waits_for_the_etcd_disk_to_be_mounted(

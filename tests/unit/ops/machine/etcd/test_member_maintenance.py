@@ -13,13 +13,15 @@ from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from cryptography import x509
 
 from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
-from ops.machine.directory import MachineDirectory, MachineSettings
+from ops.machine.agent import Agent
+from ops.machine.directory import MachineDirectory, MachineSettings, StateFile
 from ops.machine.etcd import program as etcd_program
 from ops.machine.etcd.admission import MemberAdmission
 from ops.machine.etcd.comparison import decide_by_majority
@@ -41,11 +43,13 @@ from ops.machine.etcd.repair import MemberRepair
 from ops.machine.etcd.runner import _prepare_member_start
 from ops.machine.etcd.space import SpaceMaintenance
 from ops.machine.set_up import create_cluster
-from placement.metastore.etcd import Alarm, AlarmKind, MemberStatus
+from placement.membership.records import MachineRecord
+from placement.metastore.etcd import Alarm, AlarmKind, EtcdMember, MemberStatus
 from placement.metastore.etcd.maintenance import KeyValueHash
 from placement.runtime.clock import SystemClock
 from tests.support.doubles.fake_clock import FakeClock
 from tests.support.doubles.machine_commands import error_of, fake_etcd
+from tests.support.doubles.machine_directories import first_machine
 
 GOOD, BAD, WORSE = (KeyValueHash(number, 100, 50) for number in (1, 2, 3))
 GIB = 1 << 30
@@ -280,9 +284,9 @@ def test_etcd_hashes_only_a_small_database_at_its_start(tmp_path, size_mib, is_c
 @pytest.mark.parametrize(
     ("count", "leader", "hashes", "changes"),
     [
-        (2, 1, {"m1": BAD}, ["remove m9", "raise CORRUPT"]),
-        (3, 1, {"m1": BAD}, ["remove m9", "raise CORRUPT"]),
-        (3, 1, {"m2": BAD}, ["remove m9", "raise CORRUPT"]),
+        (2, 1, {"m1": BAD}, ["raise CORRUPT", "remove m9"]),
+        (3, 1, {"m1": BAD}, ["raise CORRUPT", "remove m9"]),
+        (3, 1, {"m2": BAD}, ["raise CORRUPT", "remove m9"]),
         (3, 1, {"m1": BAD._replace(compact_revision=40)}, ["remove m9"]),
         (3, None, {}, ["remove m9"]),
     ],
@@ -301,6 +305,35 @@ async def test_a_learner_withdraws_unless_the_leader_is_verified(count, leader, 
     admission.require_ready(members)
     with pytest.raises(OperationFailed):
         admission.require_ready([member(1, alarms=(Alarm(AlarmKind.CORRUPT, 0),))])
+
+
+@pytest.mark.parametrize(("is_damaged", "rank"), [(True, 0), (False, 0), (False, 2)])
+async def test_a_spare_removes_an_offline_member_only_if_the_others_agree(
+    tmp_path, monkeypatch, is_damaged, rank
+):
+    """The offline member is the only one that can settle their dispute."""
+    machines = {
+        f"m{n}": MachineRecord(name=f"m{n}", address="", drives=1, etcd_peer_url=f"m{n}:9105")
+        for n in range(1, 8)
+    }
+    statuses = [member(1, leader=True), member(2), member(3, reachable=False, has_leader=False)]
+    etcd: Any = FakeEtcd(statuses, {"m1": BAD} if is_damaged else {})
+    members = [EtcdMember(n, f"m{n}", (f"m{n}:9105",), (), False) for n in (1, 2, 3)]
+    etcd.all = AsyncMock(return_value=members)
+    etcd.add_learner = AsyncMock(side_effect=OperationFailed("too many learners"))
+    directory, settings = first_machine(tmp_path)
+    state, clock = StateFile(directory), FakeClock()
+    state.update(etcd=None)
+    monkeypatch.setattr(etcd_program, "read_etcd_version", lambda _: "3.6.18")
+    monkeypatch.setattr("ops.machine.agent.SystemClock", lambda: clock)
+    monkeypatch.setattr(Agent, "_lost_machines", lambda *_: {"m3"})
+    agent = Agent(directory, settings, state, etcd, etcd, b"")
+    for _ in range(rank + 1):
+        assert not etcd.hashed, "spares must not all pause the members at once"
+        with pytest.raises(OperationFailed):
+            await agent._reconcile_etcd_member(machines[f"m{4 + rank}"], machines)
+        clock.seconds += 30
+    assert etcd.changes == ["raise CORRUPT" if is_damaged else "remove m3"]
 
 
 def maintain(name, members, turns=6):
