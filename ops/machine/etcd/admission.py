@@ -37,7 +37,7 @@ class MemberAdmission:
         self._removal_due_since = math.inf
 
     def require_ready(self, members: Sequence[MemberStatus]) -> None:
-        """Raise OperationFailed during a CORRUPT alarm, or soon after a failed verification."""
+        """Raise OperationFailed during a CORRUPT alarm, or soon after a failed attempt to join."""
         has_alarm = any(alarm.kind is AlarmKind.CORRUPT for one in members for alarm in one.alarms)
         if has_alarm or self._clock.monotonic() < self._retry_at:
             raise OperationFailed(_WAITING_MESSAGE)
@@ -67,6 +67,7 @@ class MemberAdmission:
         if not await self._is_leader_intact():
             await self._etcd.member_api.remove(learner_id)
             raise OperationFailed(_WAITING_MESSAGE)
+        self._retry_at = self._retry_seconds = 0.0
 
     async def _is_leader_intact(self) -> bool:
         """Compare the members, and raise etcd's CORRUPT alarm if they differ."""
@@ -76,11 +77,11 @@ class MemberAdmission:
         if leaders and len(voting_members(members)) == 1:
             return True
         result = await compare_members(maintenance, members) if leaders else MemberComparison()
-        if result.majority and leaders <= result.majority and not result.outliers:
-            self._retry_seconds = 0.0
-            return True
+        # Back off after a success too, because etcd may reject the change that follows it.
         self._retry_seconds = min(self._retry_seconds * 2 + 0.5, _RETRY_SECONDS_MAX)
         self._retry_at = self._clock.monotonic() + self._retry_seconds
+        if result.majority and leaders <= result.majority and not result.outliers:
+            return True
         if result.disputed or result.outliers:
             # The leader's machine then replaces the damaged member, if it can be identified.
             await maintenance.raise_alarm(Alarm(AlarmKind.CORRUPT, 0))

@@ -1,6 +1,7 @@
 """The rules by which `ostraka up` verifies, replaces, defragments and installs etcd."""
 
 import asyncio
+import contextlib
 import hashlib
 import http.server
 import json
@@ -334,6 +335,20 @@ async def test_a_spare_removes_an_offline_member_only_if_the_others_agree(
             await agent._reconcile_etcd_member(machines[f"m{4 + rank}"], machines)
         clock.seconds += 30
     assert etcd.changes == ["raise CORRUPT" if is_damaged else "remove m3"]
+
+
+async def test_a_removal_that_etcd_rejects_does_not_keep_the_members_paused():
+    members = [member(1, leader=True), member(2), member(3, **OFFLINE)]
+    etcd: Any = FakeEtcd(members)
+    admission = MemberAdmission(etcd, clock := FakeClock())
+    comparisons = 0
+    for _ in range(600):
+        with contextlib.suppress(OperationFailed):
+            admission.require_ready(members)
+            await admission.verify_before_removal(rank=0)
+            comparisons += 1
+        clock.seconds += 1
+    assert 10 <= comparisons <= 20
 
 
 def maintain(name, members, turns=6):
