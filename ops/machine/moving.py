@@ -141,9 +141,7 @@ def prepare_address_change(directory: MachineDirectory, settings: MachineSetting
     directory.add_endpoints([settings.etcd_url()])
     if state.etcd.has_run or directory.has_etcd_data():
         return  # etcd reads the member list from its data
-    # A member that never started was announced at the former address. The agent adds a joining one again.
+    # A member that never started was announced at the former address.
     members = f"{settings.name}={settings.etcd_url('etcd peers')}"
     first = msgspec.structs.replace(state.etcd, members=members)
-    directory.write_state(
-        msgspec.structs.replace(state, etcd=first if first.state == "new" else None)
-    )
+    directory.write_state(msgspec.structs.replace(state, etcd=first))

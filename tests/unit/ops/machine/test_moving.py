@@ -7,18 +7,16 @@ from types import SimpleNamespace
 from typer.testing import CliRunner
 
 from ops.cli.admin.main import admin
-from ops.machine.directory import EtcdBootstrap, MachineDirectory, MachineSettings, MachineState
+from ops.cli.machine import _prepare_machine
+from ops.machine.directory import EtcdBootstrap, MachineSettings, MachineState
 from ops.machine.etcd.membership import initial_cluster_option
 from ops.machine.leaving import DrainProgress
-from ops.machine.moving import (
-    PeerUrlChange,
-    parse_peers,
-    plan_member_changes,
-    prepare_address_change,
-)
-from ops.machine.options import with_address
+from ops.machine.moving import PeerUrlChange, parse_peers, plan_member_changes
+from ops.machine.options import StartOptions, with_address
+from ops.machine.start import StartPlan
 from placement.membership.records import MachineRecord
 from placement.metastore.etcd import EtcdMember
+from tests.support.doubles.machine_directories import first_machine
 
 BEFORE = MachineSettings(name="m1", address="10.0.0.1", bind="10.0.0.1", drives=[])
 MOVED = with_address(BEFORE, "10.0.0.2")
@@ -54,13 +52,12 @@ def test_a_replacement_does_not_share_its_name_with_the_lost_member():
 
 
 def test_a_member_that_never_started_begins_at_the_new_address(tmp_path):
-    directory = MachineDirectory(tmp_path)
-    directory.write_endpoints([BEFORE.etcd_url()])
+    directory, _ = first_machine(tmp_path)
     first = EtcdBootstrap(state="new", members="m1=https://10.0.0.2:9105")
     for kind, expected in (("new", first), ("existing", None)):
         start = EtcdBootstrap(state=kind, members="m1=https://10.0.0.1:9105")
         directory.write_state(MachineState(etcd=start))
-        prepare_address_change(directory, MOVED)
+        _prepare_machine(StartPlan(directory, StartOptions(), BEFORE, MOVED))
         assert directory.state().etcd == expected
 
 
