@@ -40,6 +40,7 @@ from storage_node.interface import (
     ShardSearch,
     Superseded,
 )
+from storage_node.io.machine_probe import MachineProbe
 from storage_node.node import Node
 from storage_node.rpc.client import RemoteNodeClient
 from tests.support.storage.nodes import body_of, copies, envelope_of, node_config
@@ -385,3 +386,18 @@ def test_chosen_number_of_processes(monkeypatch, text, count):
     monkeypatch.setattr("ops.processes.drives.count.usable_cpus", lambda: 2)
     monkeypatch.setenv(NODE_PROCESSES, text)
     assert choose_process_count(4) == count
+
+
+async def test_every_process_sends_test_writes_to_the_current_drives(tmp_path, monkeypatch):
+    probes = []
+
+    def create_probe(*arguments):
+        probes.append(MachineProbe(*arguments))
+        return probes[-1]
+
+    monkeypatch.setattr("storage_node.node.MachineProbe", create_probe)
+    removed, kept, added = node_config(tmp_path, 3).drives
+    async with serve(node_config(tmp_path, 2), 2) as served:
+        assert not await served.node.add_drive(added)
+        await served.node.remove_drive(removed.slot)
+        assert [set(probe.roots.values()) for probe in probes] == [{kept.path, added.path}] * 2
