@@ -219,8 +219,8 @@ def test_the_readme_gives_the_ratios_of_both_measured_hosts() -> None:
     for case, store, one, three in rows:
         offset = ("MinIO", "Garage").index(store)
         for ratios, heading, column in ((one, "One machine", 1), (three, "Three machines", 4)):
-            epyc = cases(heading)[case][2 + offset].split()[0]
-            xeon = cases("Other hosts")[case][column + offset]
+            xeon = cases(heading)[case][2 + offset].split()[0]
+            epyc = cases("Other hosts")[case][column + offset]
             assert ratios.split("–") == sorted({epyc, xeon}, key=float), (case, store, heading)
 
 
