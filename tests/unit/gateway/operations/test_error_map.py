@@ -66,6 +66,18 @@ def test_unreadable_data_is_not_counted_as_a_bug(
     assert [(line.levelname, line.exc_info) for line in caplog.records] == [("WARNING", None)]
 
 
+def test_cause_of_an_unexplained_503_is_logged_once_in_ten_seconds(caplog, monkeypatch):
+    monkeypatch.setattr("gateway.failures._next_warning_at", {})
+    error = OutcomeUnknown("no confirmation")
+    error.__cause__ = TimeoutError("no\nleader")
+    body: Any = b""
+    for second in range(15):
+        http = HttpRequest("PUT", b"/b/k", {}, body, False, "", second, f"id{second}")
+        convert_failure_to_s3_error(http, error)
+    cause = r"OutcomeUnknown('no confirmation'), caused by TimeoutError('no\nleader')"
+    assert caplog.messages == [f"request {name} got a 503: {cause}" for name in ("id0", "id10")]
+
+
 def test_unexpected_iam_exception_is_counted_as_a_bug() -> None:
     class Broken:
         async def identity(self, access_key: str) -> None:
