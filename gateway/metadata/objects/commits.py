@@ -52,7 +52,11 @@ from gateway.metadata.settings.quotas import Quotas, usage_growth_of_object
 from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.retry import Transactions, TxnOutcome, UnknownOutcomeGuard
 from gateway.metadata.transactions.stored_blob import ShardsAndTxnSender, StoredBlob
-from gateway.metadata.transactions.write_windows import find_window_compare
+from gateway.metadata.transactions.write_windows import (
+    find_window_compare,
+    garbage_retention_keys,
+    is_garbage_kept,
+)
 from gateway.metadata.unreadable import entry_or_placeholder, record_or_placeholder
 from placement.errors import OutcomeUnknown, RequestTooLarge
 from placement.metastore.interface import (
@@ -74,6 +78,10 @@ class DeleteRequest(msgspec.Struct, frozen=True):
 
     record_key: bytes
     conditions: DeleteConditions | None = None
+
+
+PresumedWrite = Callable[[BucketEntry, ObjectEntry | None], bool]
+"""Tells whether a write that skipped its lookup is valid for the bucket and the object as read."""
 
 
 class _PendingWrite(msgspec.Struct, frozen=True):
@@ -134,7 +142,7 @@ class Commits:
         operations: Sequence[Operation] = (),
         extra_write: Callable[[ObjectRecord], Operation] | None = None,
         counted_bytes: int = 0,
-        presumed: bool = False,
+        presumed: PresumedWrite | None = None,
         lost: ObjectEntry | None = None,
         cause: EventCause | None = None,
     ) -> ObjectRecord:
@@ -157,7 +165,8 @@ class Commits:
 
         With `presumed`, `entry` comes from `cached_bucket_for_new_key`. If it is stale or the key
         exists, nothing is committed and NewKeyPredictionFailed is raised. Otherwise a lost race is
-        retried, and `conditions` are evaluated again.
+        retried, and `conditions` are evaluated again. A presumed write is also retried after a lost
+        response, if it is still valid: starting again with a new blob could apply it twice.
 
         Raises PreconditionFailed, NoSuchKey (If-Match on a missing object), NoSuchBucket,
         ConditionalConflict, TooMuchContention, BlobGroupReclaimed, CommitPreconditionFailed (for
@@ -231,7 +240,7 @@ class Commits:
         write: _PendingWrite,
         previous: ObjectEntry | None,
         *,
-        presumed: bool,
+        presumed: PresumedWrite | None,
     ) -> ObjectRecord:
         object_key, record, conditions = write.object_key, write.record, write.conditions
         state = _unversioned_key_state(object_key, previous)
@@ -254,6 +263,8 @@ class Commits:
                         ):
                             return record
                         raise
+                    if presumed is not None and not presumed(entry, state.present):
+                        raise NewKeyPredictionFailed(entry.name)
                 if conditions is not None:
                     check_write_conditions(conditions, object_key, state.object)
                 if entry.record.versioning:
@@ -268,7 +279,7 @@ class Commits:
                     guard.is_unknown = True
                     if await self._was_committed(object_key, record, write):
                         return record
-                if presumed:
+                if presumed is not None and not guard.is_unknown:
                     raise NewKeyPredictionFailed(entry.name)
 
     async def _read_for_write(
@@ -367,9 +378,7 @@ class Commits:
             keys.version(object_key, record.order),
         ]
         wanted = [*version_keys, keys.garbage(record.group)] if record.group else version_keys
-        if window is not None:
-            wanted = [*wanted, window.key]
-        found = await self._metastore.get_many(wanted)
+        found = await self._metastore.get_many([*wanted, *garbage_retention_keys(window)])
         for key, kv in zip(version_keys, found, strict=False):
             if kv is None:
                 continue
@@ -384,7 +393,7 @@ class Commits:
             ended = decode(GarbageRecord, queued.value)
             if blob_groups.garbage_entry_proves_commit(ended, record, is_new=is_new):
                 return True
-        if (is_new and blob_groups.is_window_open(window, found[-1])) or (
+        if (is_new and is_garbage_kept(window, found[len(wanted) :])) or (
             record.delete_marker and record.version_id
         ):
             return False  # if a first marker was added and deleted, a second is harmless

@@ -13,10 +13,15 @@ The newest window and the one before it are open, and each has a key `m/window/<
 first is opened, commits require the key `m/windowed` to be absent instead.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 
 from gateway.metadata import keys
-from placement.metastore.interface import Compare, key_absent_condition, key_exists_condition
+from placement.metastore.interface import (
+    Compare,
+    KeyValue,
+    key_absent_condition,
+    key_exists_condition,
+)
 
 
 def window_compare(open_windows: Collection[int]) -> Compare:
@@ -45,6 +50,26 @@ def find_window_compare(compares: Iterable[Compare]) -> Compare | None:
 
 def is_window_compare(compare: Compare) -> bool:
     return compare.key == keys.WRITE_WINDOWS_STARTED or compare.key.startswith(keys.WRITE_WINDOWS)
+
+
+def garbage_retention_keys(window: Compare | None) -> tuple[bytes, ...]:
+    """Return the keys that `is_garbage_kept` needs."""
+    if window == _INITIAL_WINDOW:
+        return keys.WRITE_WINDOWS_STARTED, keys.write_window_key(1), keys.write_window_key(2)
+    return () if window is None else (window.key,)
+
+
+def is_garbage_kept(window: Compare | None, found: Sequence[KeyValue | None]) -> bool:
+    """Return whether no garbage entry of a blob that was committed in `window` has expired.
+
+    `found` holds the values of `garbage_retention_keys`. Entries stay while the window is open. The
+    initial period ends as soon as window 1 opens, even for a write that has only just begun, so its
+    entries stay until window 2 opens.
+    """
+    if window == _INITIAL_WINDOW:
+        started, first, second = found
+        return started is None or (first is not None and second is None)
+    return None not in found
 
 
 _INITIAL_WINDOW = key_absent_condition(keys.WRITE_WINDOWS_STARTED)

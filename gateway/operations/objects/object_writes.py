@@ -17,6 +17,7 @@ from gateway.domain.tags import Tags
 from gateway.domain.versions import ENABLED
 from gateway.metadata.content import with_first_blob
 from gateway.metadata.entries import BucketEntry, ObjectEntry
+from gateway.metadata.objects.commits import PresumedWrite
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.operations.acl_grants import ObjectOwnership, RequestedAcl
@@ -79,10 +80,8 @@ class ObjectWrite(msgspec.Struct, frozen=True, gc=False):
     lock: ObjectLock
     encryption_key: ObjectEncryptionKey | None = None
     storage: StorageChoice = StorageChoice()
-    presumed: bool = False
-    """Whether the write skipped its metadata read, using the cached bucket and assuming a new
-    key.
-    """
+    presumed: PresumedWrite | None = None
+    """Set if the write skipped its lookup, using the cached bucket and assuming a new key."""
     lost: ObjectEntry | None = None
     """The version whose lost data the write restores, instead of creating a version."""
 

@@ -1,6 +1,7 @@
 """PutObject, which appends to an object if it has `x-amz-write-offset-bytes`."""
 
 from collections.abc import Awaitable
+from functools import partial
 
 import msgspec
 
@@ -11,6 +12,7 @@ from gateway.domain.object_lock import UNLOCKED
 from gateway.kms.interface import KeyServiceError
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import MetadataError, NewKeyPredictionFailed, PreconditionFailed
+from gateway.metadata.objects.commits import PresumedWrite
 from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.record_authorization import check_object_access
 from gateway.operation import Operation, ResourceKind, RouteMatch, build_event_cause, get_principal
@@ -74,8 +76,9 @@ async def put_object(context: Context, put: PutObjectInput) -> S3Response:
     if entry is not None:
         data = await put.payload.read_all(OPTIMISTIC_SIZE_BYTES_MAX)
         put.payload.put_back(data)
+        presumed = partial(_is_optimistic_write_valid, put, entry)
         try:
-            result = await _write_object(context, put, entry, None, presumed=True)
+            result = await _write_object(context, put, entry, None, presumed=presumed)
         except NewKeyPredictionFailed:
             context.metadata.new_key_prediction.record_write(entry.bucket_id, new=False)
         except (S3Error, MetadataError, EncryptionError, KeyServiceError):
@@ -100,13 +103,21 @@ def _bucket_for_optimistic_write(context: Context, put: PutObjectInput) -> Bucke
     if put.conditions is not None or put.acl is not None or put.lock != UNLOCKED:
         return None
     entry = context.metadata.cached_bucket_for_new_key(put.bucket)
-    if entry is None:
-        return None
+    return entry if entry is not None and _is_allowed(put, entry, None) else None
+
+
+def _is_optimistic_write_valid(
+    put: PutObjectInput, cached: BucketEntry, entry: BucketEntry, current: ObjectEntry | None
+) -> bool:
+    return entry.mod_revision == cached.mod_revision and _is_allowed(put, entry, current)
+
+
+def _is_allowed(put: PutObjectInput, entry: BucketEntry, current: ObjectEntry | None) -> bool:
     try:
-        check_object_access(entry, None, put.principal)
+        check_object_access(entry, current, put.principal)
     except (S3Error, MetadataError):
-        return None
-    return entry
+        return False
+    return True
 
 
 async def _write_object(
@@ -115,7 +126,7 @@ async def _write_object(
     entry: BucketEntry,
     previous: ObjectEntry | None,
     *,
-    presumed: bool = False,
+    presumed: PresumedWrite | None = None,
 ) -> S3Response:
     if put.conditions is not None:  # fail before the body is received
         check_write_conditions(put.conditions, entry.object_key(put.key), previous)

@@ -43,8 +43,11 @@ class WriteWindowTracker:
         self._open = found.kvs
 
     def are_windows_closed_since(self, revision: int) -> bool:
-        """Return whether all writes that were in progress at `revision` are too late to commit."""
-        return bool(self._open) and self._open[0].create_revision > revision
+        """Return whether all writes that were in progress at `revision` are too late to commit.
+
+        This never holds while only the first window is open. `is_garbage_kept` relies on that.
+        """
+        return len(self._open) > 1 and self._open[0].create_revision > revision
 
     async def advance(self) -> None:
         """Open a new period for blob commits if one is due, and close all but the two newest."""

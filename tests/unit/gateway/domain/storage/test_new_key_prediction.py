@@ -9,9 +9,13 @@ import pytest
 
 from gateway.domain.storage.new_key_prediction import NEW_KEY_THRESHOLD, NewKeyPrediction
 from gateway.domain.versions import ENABLED
+from gateway.metadata import keys
 from gateway.metadata.errors import NoSuchBucket
+from gateway.metadata.records import encode
 from gateway.metadata.store import Metadata
 from gateway.s3.errors import ErrorCode, S3Error
+from placement.errors import OutcomeUnknown
+from placement.metastore.interface import Put, Txn
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.object_service import (
     Service,
@@ -48,9 +52,9 @@ class PredictingService(Service):
         faulty = self.rig.faulty
         get_many = faulty.get_many
 
-        async def counted(keys):
+        async def counted(wanted):
             self.reads += 1
-            return await get_many(keys)
+            return await get_many(wanted)
 
         faulty.get_many = counted  # type: ignore[method-assign]
 
@@ -126,3 +130,75 @@ async def test_write_survives_lost_responses(tmp_path: Path) -> None:
         service.rig.faulty.lost_responses = 0.0
         for number in range(20):
             assert await bytes_of(await service.get(f"key-{number}")) == BODY
+
+
+def delay_next_transaction(service, *meanwhile):
+    """Time out the next transaction and apply `meanwhile`. Return a list that receives it."""
+    faulty, delayed = service.rig.faulty, []
+    apply = faulty.txn
+
+    async def time_out(txn):
+        faulty.txn = apply
+        delayed.append(txn)
+        await apply(Txn((), meanwhile))
+        raise OutcomeUnknown("etcd's leader has changed")
+
+    faulty.txn = time_out
+    return delayed
+
+
+async def test_mispredicted_overwrite_survives_a_lost_commit(tmp_path):
+    async with running_service(tmp_path) as service:
+        await service.put("key", BODY)
+        delayed = delay_next_transaction(service)
+        await service.put("key", BODY[::-1])
+        assert await bytes_of(await service.get("key")) == BODY[::-1]
+        await service.call("DeleteObject", "DELETE", "key")
+        assert not (await service.rig.memory.txn(delayed[0])).succeeded
+
+
+@pytest.mark.parametrize("is_predicted", [False, True])
+async def test_write_survives_a_lost_commit_while_the_first_window_opens(tmp_path, is_predicted):
+    async with running_service(tmp_path) as service:
+        if not is_predicted:
+            await service.put("before-0", BODY)
+        opening = Put(keys.WRITE_WINDOWS_STARTED, b"1"), Put(keys.write_window_key(1), b"1")
+        delay_next_transaction(service, *opening)
+        await service.put("key", BODY)
+        assert await bytes_of(await service.get("key")) == BODY
+
+
+@pytest.mark.parametrize("windows", [(1, 2), (2, 3), (3, 4)])
+async def test_lost_commit_stays_unknown_once_its_garbage_entry_may_be_gone(tmp_path, windows):
+    async with running_service(tmp_path) as service:
+        opening = [Put(keys.write_window_key(number), b"1") for number in windows]
+        delay_next_transaction(service, Put(keys.WRITE_WINDOWS_STARTED, b"1"), *opening)
+        with pytest.raises(OutcomeUnknown):
+            await service.put("key", BODY)
+
+
+async def test_lost_commit_does_not_skip_the_access_check_of_an_overwrite(tmp_path):
+    async with running_service(tmp_path) as service:
+        await service.put("key", BODY)
+        entry, found = await service.other.lookup("bucket", "key", OWNER)
+        assert found is not None
+        theirs = encode(msgspec.structs.replace(found.record, owner="222222222222"))
+        await service.rig.memory.txn(Txn((), (Put(entry.object_key("key"), theirs),)))
+        shards = service.shards()
+        delay_next_transaction(service)
+        with pytest.raises(OutcomeUnknown):
+            await service.put("key", BODY[::-1])
+        (kept,) = await service.rig.memory.get_many([entry.object_key("key")])
+        assert kept is not None
+        assert kept.value == theirs
+        assert service.shards() == shards + 3, "the delayed commit may still need its shards"
+
+
+async def test_lost_commit_is_not_repeated_with_outdated_bucket_settings(tmp_path):
+    async with running_service(tmp_path) as service:
+        stale = service.rig.metadata.buckets.cached["bucket"]
+        changed = encode(msgspec.structs.replace(stale.record, versioning=ENABLED))
+        delay_next_transaction(service, Put(stale.key, changed))
+        with pytest.raises(OutcomeUnknown):
+            await service.put("key", BODY)
+        assert (await service.other.lookup("bucket", "key", OWNER))[1] is None

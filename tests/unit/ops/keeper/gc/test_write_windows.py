@@ -56,6 +56,16 @@ async def test_only_the_two_newest_windows_are_open() -> None:
     assert await harness.admits(key_exists_condition(keys.write_window_key(3)))
 
 
+async def test_no_garbage_entry_expires_before_the_second_window_opens() -> None:
+    harness = CollectorHarness()
+    windows = WriteWindowTracker(harness.metastore, harness.clock)
+    for has_expired in (False, True):
+        harness.clock.seconds += WINDOW_SECONDS
+        await windows.advance()
+        await windows.read()
+        assert windows.are_windows_closed_since(0) is has_expired
+
+
 async def test_new_keeper_restarts_the_wait_before_advancing_the_window() -> None:
     harness = CollectorHarness()
     one, other = (
