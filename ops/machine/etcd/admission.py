@@ -13,6 +13,7 @@ from placement.runtime.clock import Clock
 
 _RETRY_SECONDS_MAX: Final = 60.0
 _TURN_SECONDS: Final = 30.0
+_RETRY_MESSAGE: Final = "this machine's last attempt to join etcd failed, and it will try again"
 _WAITING_MESSAGE: Final = (
     "this machine's etcd member joins when the other members are shown to hold the same data."
     f' See "Corruption" in {page_path("etcd.md")}'
@@ -35,14 +36,19 @@ class MemberAdmission:
         self._clock = clock
         self._retry_at = self._retry_seconds = 0.0
         self._removal_due_since = math.inf
+        self._did_members_agree = False
 
     def require_ready(self, members: Sequence[MemberStatus]) -> None:
         """Raise OperationFailed during a CORRUPT alarm, or soon after a failed attempt to join."""
         has_alarm = any(alarm.kind is AlarmKind.CORRUPT for one in members for alarm in one.alarms)
-        if has_alarm or self._clock.monotonic() < self._retry_at:
+        if has_alarm:
             raise OperationFailed(_WAITING_MESSAGE)
+        if self._clock.monotonic() < self._retry_at:
+            raise OperationFailed(_RETRY_MESSAGE if self._did_members_agree else _WAITING_MESSAGE)
 
     def record_no_removal_due(self) -> None:
+        if self._removal_due_since != math.inf:  # the vacancy must not wait for earlier rejections
+            self._retry_at = self._retry_seconds = 0.0
         self._removal_due_since = math.inf
 
     async def verify_before_removal(self, rank: int) -> None:
@@ -80,7 +86,10 @@ class MemberAdmission:
         # Back off after a success too, because etcd may reject the change that follows it.
         self._retry_seconds = min(self._retry_seconds * 2 + 0.5, _RETRY_SECONDS_MAX)
         self._retry_at = self._clock.monotonic() + self._retry_seconds
-        if result.majority and leaders <= result.majority and not result.outliers:
+        self._did_members_agree = bool(
+            result.majority and leaders <= result.majority and not result.outliers
+        )
+        if self._did_members_agree:
             return True
         if result.disputed or result.outliers:
             # The leader's machine then replaces the damaged member, if it can be identified.

@@ -349,6 +349,10 @@ async def test_a_removal_that_etcd_rejects_does_not_keep_the_members_paused():
             comparisons += 1
         clock.seconds += 1
     assert 10 <= comparisons <= 20
+    with pytest.raises(OperationFailed, match="last attempt to join etcd failed"):
+        admission.require_ready(members)
+    admission.record_no_removal_due()
+    admission.require_ready(members[:2])
 
 
 def maintain(name, members, turns=6):
