@@ -52,11 +52,7 @@ from gateway.metadata.settings.quotas import Quotas, usage_growth_of_object
 from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.retry import Transactions, TxnOutcome, UnknownOutcomeGuard
 from gateway.metadata.transactions.stored_blob import ShardsAndTxnSender, StoredBlob
-from gateway.metadata.transactions.write_windows import (
-    find_window_compare,
-    garbage_retention_keys,
-    is_garbage_kept,
-)
+from gateway.metadata.transactions.write_windows import find_window_compare
 from gateway.metadata.unreadable import entry_or_placeholder, record_or_placeholder
 from placement.errors import OutcomeUnknown, RequestTooLarge
 from placement.metastore.interface import (
@@ -263,6 +259,8 @@ class Commits:
                         ):
                             return record
                         raise
+                    if guard.is_unknown and await self._was_committed(object_key, record, write):
+                        return record
                     if presumed is not None and not presumed(entry, state.present):
                         raise NewKeyPredictionFailed(entry.name)
                 if conditions is not None:
@@ -378,7 +376,9 @@ class Commits:
             keys.version(object_key, record.order),
         ]
         wanted = [*version_keys, keys.garbage(record.group)] if record.group else version_keys
-        found = await self._metastore.get_many([*wanted, *garbage_retention_keys(window)])
+        if window is not None:
+            wanted = [*wanted, window.key]
+        found = await self._metastore.get_many(wanted)
         for key, kv in zip(version_keys, found, strict=False):
             if kv is None:
                 continue
@@ -393,7 +393,7 @@ class Commits:
             ended = decode(GarbageRecord, queued.value)
             if blob_groups.garbage_entry_proves_commit(ended, record, is_new=is_new):
                 return True
-        if (is_new and is_garbage_kept(window, found[len(wanted) :])) or (
+        if (is_new and blob_groups.is_window_open(window, found[-1])) or (
             record.delete_marker and record.version_id
         ):
             return False  # if a first marker was added and deleted, a second is harmless

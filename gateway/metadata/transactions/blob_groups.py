@@ -68,6 +68,7 @@ from placement.metastore.interface import (
     prefix_end,
 )
 from placement.metastore.pages import get_all
+from placement.metastore.transactions import matches
 
 
 def queue_garbage_put(
@@ -416,3 +417,12 @@ def garbage_entry_proves_commit(
     if garbage.commit_id == record.commit_id:
         return True
     return is_new and bool(garbage.commit_id) and shares_new_blob(garbage, record)
+
+
+def is_window_open(window: Compare | None, found: KeyValue | None) -> bool:
+    """Return whether a write window, whose key was read as `found`, is still open.
+
+    A write window is the period in which a write that began in it may still commit. Until it
+    closes, the garbage entries of the blobs first committed in it are kept.
+    """
+    return window is None or matches(window, found)

@@ -10,18 +10,19 @@ open. The job removes a garbage entry only after closing every window that was o
 was written. This needs no clocks or leases.
 
 The newest window and the one before it are open, and each has a key `m/window/<number>`. Until the
-first is opened, commits require the key `m/windowed` to be absent instead.
+first is opened, commits require the key `m/windowed` to be absent instead. That period ends
+without an overlap, so a new store opens its first window together with its first cluster map.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable
 
 from gateway.metadata import keys
-from placement.metastore.interface import (
-    Compare,
-    KeyValue,
-    key_absent_condition,
-    key_exists_condition,
-)
+from placement.metastore.interface import Compare, Put, key_absent_condition, key_exists_condition
+
+
+def open_window_writes(number: int) -> tuple[Put, ...]:
+    opening = Put(keys.write_window_key(number), b"\x01")
+    return (opening, Put(keys.WRITE_WINDOWS_STARTED, b"\x01")) if number == 1 else (opening,)
 
 
 def window_compare(open_windows: Collection[int]) -> Compare:
@@ -50,26 +51,6 @@ def find_window_compare(compares: Iterable[Compare]) -> Compare | None:
 
 def is_window_compare(compare: Compare) -> bool:
     return compare.key == keys.WRITE_WINDOWS_STARTED or compare.key.startswith(keys.WRITE_WINDOWS)
-
-
-def garbage_retention_keys(window: Compare | None) -> tuple[bytes, ...]:
-    """Return the keys that `is_garbage_kept` needs."""
-    if window == _INITIAL_WINDOW:
-        return keys.WRITE_WINDOWS_STARTED, keys.write_window_key(1), keys.write_window_key(2)
-    return () if window is None else (window.key,)
-
-
-def is_garbage_kept(window: Compare | None, found: Sequence[KeyValue | None]) -> bool:
-    """Return whether no garbage entry of a blob that was committed in `window` has expired.
-
-    `found` holds the values of `garbage_retention_keys`. Entries stay while the window is open. The
-    initial period ends as soon as window 1 opens, even for a write that has only just begun, so its
-    entries stay until window 2 opens.
-    """
-    if window == _INITIAL_WINDOW:
-        started, first, second = found
-        return started is None or (first is not None and second is None)
-    return None not in found
 
 
 _INITIAL_WINDOW = key_absent_condition(keys.WRITE_WINDOWS_STARTED)

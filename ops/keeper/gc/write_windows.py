@@ -1,12 +1,12 @@
 """Opens and closes write windows, the periods in which a new blob may be committed."""
 
 from gateway.metadata import keys
+from gateway.metadata.transactions.write_windows import open_window_writes
 from placement.metastore.interface import (
     Compare,
     DeleteRange,
     KeyValue,
     Metastore,
-    Put,
     Range,
     Txn,
     key_absent_condition,
@@ -43,11 +43,8 @@ class WriteWindowTracker:
         self._open = found.kvs
 
     def are_windows_closed_since(self, revision: int) -> bool:
-        """Return whether all writes that were in progress at `revision` are too late to commit.
-
-        This never holds while only the first window is open. `is_garbage_kept` relies on that.
-        """
-        return len(self._open) > 1 and self._open[0].create_revision > revision
+        """Return whether all writes that were in progress at `revision` are too late to commit."""
+        return bool(self._open) and self._open[0].create_revision > revision
 
     async def advance(self) -> None:
         """Open a new period for blob commits if one is due, and close all but the two newest."""
@@ -60,12 +57,9 @@ class WriteWindowTracker:
             number = keys.write_window_number(newest.key) + 1
             preconditions = (key_unchanged_condition(newest.key, newest.mod_revision),)
         closing = tuple(DeleteRange(kv.key) for kv in self._open[:-1])
-        opening = [Put(keys.write_window_key(number), b"\x01")]
-        if number == 1:
-            opening.append(Put(keys.WRITE_WINDOWS_STARTED, b"\x01"))
         await self._metastore.txn(
             Txn(
                 (*preconditions, key_absent_condition(keys.write_window_key(number))),
-                (*opening, *closing),
+                (*open_window_writes(number), *closing),
             )
         )

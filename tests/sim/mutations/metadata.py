@@ -411,7 +411,7 @@ def copies_ignore_the_window(world: World) -> None:
 )
 def closed_windows_are_treated_as_open(world: World) -> None:
     """Assume that a commit that left no trace was never applied, and apply it again."""
-    gateway.metadata.objects.commits.is_garbage_kept = lambda window, found: True
+    gateway.metadata.transactions.blob_groups.is_window_open = lambda window, found: True
 
 
 @mutation(

@@ -15,7 +15,7 @@ from gateway.metadata.records import encode
 from gateway.metadata.store import Metadata
 from gateway.s3.errors import ErrorCode, S3Error
 from placement.errors import OutcomeUnknown
-from placement.metastore.interface import Put, Txn
+from placement.metastore.interface import DeleteRange, Put, Txn
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.object_service import (
     Service,
@@ -132,15 +132,15 @@ async def test_write_survives_lost_responses(tmp_path: Path) -> None:
             assert await bytes_of(await service.get(f"key-{number}")) == BODY
 
 
-def delay_next_transaction(service, *meanwhile):
-    """Time out the next transaction and apply `meanwhile`. Return a list that receives it."""
+def delay_next_transaction(service, *other_writes):
+    """Time out the next transaction and apply `other_writes`. Return a list that receives it."""
     faulty, delayed = service.rig.faulty, []
     apply = faulty.txn
 
     async def time_out(txn):
         faulty.txn = apply
         delayed.append(txn)
-        await apply(Txn((), meanwhile))
+        await apply(Txn((), other_writes))
         raise OutcomeUnknown("etcd's leader has changed")
 
     faulty.txn = time_out
@@ -157,18 +157,25 @@ async def test_mispredicted_overwrite_survives_a_lost_commit(tmp_path):
         assert not (await service.rig.memory.txn(delayed[0])).succeeded
 
 
-@pytest.mark.parametrize("is_predicted", [False, True])
-async def test_write_survives_a_lost_commit_while_the_first_window_opens(tmp_path, is_predicted):
+async def test_delayed_commit_that_arrives_between_attempts_is_not_repeated(tmp_path, monkeypatch):
     async with running_service(tmp_path) as service:
-        if not is_predicted:
-            await service.put("before-0", BODY)
-        opening = Put(keys.WRITE_WINDOWS_STARTED, b"1"), Put(keys.write_window_key(1), b"1")
-        delay_next_transaction(service, *opening)
         await service.put("key", BODY)
-        assert await bytes_of(await service.get("key")) == BODY
+        metadata, revisions = service.rig.metadata, []
+        delayed, read = delay_next_transaction(service), metadata.versions.read_key_state
+
+        async def arrive_then_read(entry, key, *others):
+            await service.rig.memory.txn(Txn((), (DeleteRange(key),)))
+            revisions.append((await service.rig.memory.txn(delayed[0])).revision)
+            return await read(entry, key, *others)
+
+        monkeypatch.setattr(metadata.versions, "read_key_state", arrive_then_read)
+        await service.put("key", BODY[::-1])
+        _, found = await service.other.lookup("bucket", "key", OWNER)
+        assert found is not None
+        assert revisions == [found.mod_revision]
 
 
-@pytest.mark.parametrize("windows", [(1, 2), (2, 3), (3, 4)])
+@pytest.mark.parametrize("windows", [(1,), (1, 2)])
 async def test_lost_commit_stays_unknown_once_its_garbage_entry_may_be_gone(tmp_path, windows):
     async with running_service(tmp_path) as service:
         opening = [Put(keys.write_window_key(number), b"1") for number in windows]

@@ -19,7 +19,6 @@ from ops.keeper.gc.garbage import (
     RETENTION_SECONDS,
     GarbageCollector,
 )
-from ops.keeper.gc.write_windows import WINDOW_SECONDS
 from placement.cluster_map import DriveState, MapDrive
 from placement.errors import PeerUnavailable
 from placement.hashing import Placement
@@ -112,7 +111,7 @@ async def test_correctly_placed_blobs_are_collected_in_batches_without_a_search(
     assert (cluster.blobs(), cluster.searched) == (set(), set())
     assert len(cluster.faulty.transactions) == 3
     assert sum(len(node.calls) for node in cluster.nodes.values()) <= 50
-    await cluster.run_for(*[RETENTION_SECONDS] * 4)
+    await cluster.run_for(*[RETENTION_SECONDS] * 3)
     queue = await cluster.memory.range(Range(keys.GARBAGE, prefix_end(keys.GARBAGE)))
     assert (queue.count, cluster.job.pending, cluster.job.deleted) == (0, 0, 300)
     assert len(cluster.faulty.transactions) < 10
@@ -193,7 +192,7 @@ async def test_entry_that_is_queued_again_is_not_dropped_with_the_others(
 ) -> None:
     cluster = Cluster()
     again, *_ = await cluster.add_garbage(10)
-    await cluster.run_for(0, GRACE_SECONDS, RETENTION_SECONDS / 2, *[WINDOW_SECONDS] * 2)
+    await cluster.run_for(0, GRACE_SECONDS, RETENTION_SECONDS / 2)
     drop = cluster.job._delete_queue_entries
 
     async def queue_first(batch) -> None:
@@ -293,7 +292,7 @@ async def test_wait_for_an_offline_drive_is_bounded(
     cluster = Cluster()
     (ref,) = await cluster.add_garbage(1)
     cluster.set_offline(cluster.order(ref)[0].drive_id)
-    await cluster.run_for(0, GRACE_SECONDS, seconds, *[RETENTION_SECONDS] * 4)
+    await cluster.run_for(0, GRACE_SECONDS, seconds, *[RETENTION_SECONDS] * 2)
     assert not await has_keys(cluster.memory, keys.GARBAGE)
 
 

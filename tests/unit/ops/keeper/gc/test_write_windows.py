@@ -1,10 +1,13 @@
 """Write windows limit how late the first commit of a blob can arrive."""
 
+from unittest.mock import Mock
+
 from gateway.metadata import keys
 from gateway.metadata.transactions.blob_groups import queue_garbage_put
 from gateway.metadata.transactions.write_windows import find_window_compare, is_open, window_compare
 from ops.keeper.gc.garbage import GRACE_SECONDS, RETENTION_SECONDS
 from ops.keeper.gc.write_windows import WINDOW_SECONDS, WriteWindowTracker
+from ops.store.map_store import MapStore
 from placement.metastore.interface import (
     DeleteRange,
     Put,
@@ -56,14 +59,17 @@ async def test_only_the_two_newest_windows_are_open() -> None:
     assert await harness.admits(key_exists_condition(keys.write_window_key(3)))
 
 
-async def test_no_garbage_entry_expires_before_the_second_window_opens() -> None:
+async def test_write_in_a_new_store_outlasts_the_keepers_first_advance() -> None:
     harness = CollectorHarness()
+    assert await MapStore(harness.metastore).replace(Mock(epoch=1, encode=lambda: b"map"), 0)
+    in_progress = window_compare(await harness.numbers())
     windows = WriteWindowTracker(harness.metastore, harness.clock)
-    for has_expired in (False, True):
+    for is_admitted in (True, False):
+        await windows.read()
         harness.clock.seconds += WINDOW_SECONDS
         await windows.advance()
-        await windows.read()
-        assert windows.are_windows_closed_since(0) is has_expired
+        assert await harness.admits(in_progress) is is_admitted
+    assert not await harness.admits(window_compare(()))
 
 
 async def test_new_keeper_restarts_the_wait_before_advancing_the_window() -> None:
