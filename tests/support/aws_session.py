@@ -6,9 +6,15 @@ from typing import Any
 
 import boto3
 import botocore.regions
+import botocore.session
+from botocore.config import Config
 from botocore.endpoint_provider import EndpointProvider
 
-SESSION = boto3.session.Session()
+_botocore_session = botocore.session.get_session()
+# The search for proxies iterates over `os.environ`. That raises a KeyError if another thread removes
+# a variable, as every command that runs in this process does.
+_botocore_session.set_default_client_config(Config(proxies={}))
+SESSION = boto3.session.Session(botocore_session=_botocore_session)
 
 _providers: dict[int, tuple[EndpointProvider, Any]] = {}
 
