@@ -26,6 +26,11 @@ class DistantLink:
 
     def close(self) -> None:
         async def stop() -> None:
+            # An accepted socket takes a few iterations of the loop to reach `_relay`. Closing the
+            # server or canceling the socket's task before then would leave it open.
+            self._loop.remove_reader(self._server.sockets[0])
+            for _ in range(5):
+                await asyncio.sleep(0)
             self._server.close()
             while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
                 for task in tasks:
@@ -46,9 +51,10 @@ class DistantLink:
     async def _relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(writer):
             back, onward = await asyncio.open_connection(self._target.hostname, self._target.port)
-            await asyncio.gather(
-                self._copy(reader, onward, writer), self._copy(back, writer, onward)
-            )
+            with contextlib.closing(onward):
+                await asyncio.gather(
+                    self._copy(reader, onward, writer), self._copy(back, writer, onward)
+                )
 
     async def _copy(
         self,
