@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, decode, encode
-from gateway.metadata.transactions.write_windows import open_window_writes
+from gateway.metadata.transactions.write_windows import open_first_window
 from ops.errors import OperationFailed, convert_errors
 from placement.cluster_map import ClusterMap
 from placement.errors import MetadataFormatTooNew, OutcomeUnknown
@@ -60,7 +60,7 @@ class MapStore:
             (
                 Put(keys.map_epoch_key(new.epoch), value),
                 Put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=new.epoch))),
-                *(open_window_writes(1) if revision == 0 else ()),
+                *([open_first_window()] if revision == 0 else []),
             ),
         )
         try:

@@ -17,12 +17,23 @@ without an overlap, so a new store opens its first window together with its firs
 from collections.abc import Collection, Iterable
 
 from gateway.metadata import keys
-from placement.metastore.interface import Compare, Put, key_absent_condition, key_exists_condition
+from placement.metastore.interface import (
+    Compare,
+    Put,
+    Txn,
+    key_absent_condition,
+    key_exists_condition,
+)
 
 
 def open_window_writes(number: int) -> tuple[Put, ...]:
     opening = Put(keys.write_window_key(number), b"\x01")
     return (opening, Put(keys.WRITE_WINDOWS_STARTED, b"\x01")) if number == 1 else (opening,)
+
+
+def open_first_window() -> Txn:
+    """Return a transaction that opens window 1, unless a window has ever been open."""
+    return Txn((_INITIAL_WINDOW,), open_window_writes(1))
 
 
 def window_compare(open_windows: Collection[int]) -> Compare:

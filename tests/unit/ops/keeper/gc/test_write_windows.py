@@ -72,6 +72,14 @@ async def test_write_in_a_new_store_outlasts_the_keepers_first_advance() -> None
     assert not await harness.admits(window_compare(()))
 
 
+async def test_map_written_after_the_loss_of_the_last_reopens_no_window() -> None:
+    harness = CollectorHarness()
+    remains = Put(keys.WRITE_WINDOWS_STARTED, b"1"), Put(keys.write_window_key(6), b"1")
+    await harness.metastore.txn(Txn((), remains))
+    assert await MapStore(harness.metastore).replace(Mock(epoch=1, encode=lambda: b"map"), 0)
+    assert await harness.numbers() == [6]
+
+
 async def test_new_keeper_restarts_the_wait_before_advancing_the_window() -> None:
     harness = CollectorHarness()
     one, other = (
