@@ -24,6 +24,7 @@ from placement.errors import (
 )
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
 from placement.metastore.interface import (
+    DeleteRange,
     Put,
     Range,
     Txn,
@@ -296,6 +297,40 @@ def test_a_compaction_under_a_watch_is_reported(one: EtcdCluster) -> None:
             again = store.watch(b"k", start_revision=last + 1)
             assert (await anext(again)).revision == last
             await again.aclose()  # type: ignore[attr-defined]
+
+    run(scenario())
+
+
+def count_watch_responses(member: EtcdMember) -> int:
+    with urllib.request.urlopen(f"http://127.0.0.1:{member.metrics_port}/metrics") as response:
+        lines = response.read().decode().splitlines()
+    metric = 'grpc_server_msg_sent_total{grpc_method="Watch"'
+    return next(int(line.split()[-1]) for line in lines if line.startswith(metric))
+
+
+def test_a_backlog_arrives_in_small_batches_without_etcd_fragmenting_it(one: EtcdCluster) -> None:
+    """etcd needs quadratic time to fragment a response, which stalls it in a mass deletion."""
+
+    async def scenario() -> None:
+        async with opened(one) as store:
+            keys, value, expected = [b"k%04d" % n for n in range(5000)], bytes(2000), []
+            for start in range(0, len(keys), 50):
+                puts = tuple(Put(key, value) for key in keys[start : start + 50])
+                revision = (await store.txn(Txn(success=puts))).revision
+                expected += [(revision, each.key) for each in puts]
+            last = (await store.txn(Txn(success=(DeleteRange(b"k", b"l"),)))).revision
+            expected += [(last, key) for key in keys]
+
+            stream = store.watch(b"k", b"l", start_revision=expected[0][0], previous=True)
+            position = (await anext(stream)).revision
+            while position < last:
+                batch = await anext(stream)
+                events = [(event.kv.mod_revision, event.kv.key) for event in batch.events]
+                assert events == [each for each in expected if position < each[0] <= batch.revision]
+                assert len(events) < 1000 or batch.revision == last
+                position = batch.revision
+            await stream.aclose()  # type: ignore[attr-defined]
+            assert count_watch_responses(one.members[0]) <= 2
 
     run(scenario())
 

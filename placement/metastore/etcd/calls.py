@@ -189,13 +189,18 @@ class ResponseStream(_Call):
 
     async def read(self) -> bytes:
         """Return the next encoded response. Raise CallFailed after the last one."""
-        while True:
-            try:
-                message = frames.take_message(self._buffer)
-            except FrameError as error:
-                raise CallFailed(StatusCode.INTERNAL, str(error)) from error
-            if message is not None:
-                return message
+        return await self.read_exactly(await self.read_message_size())
+
+    async def read_message_size(self) -> int:
+        """Return the size of the next response, which the caller must then read completely."""
+        try:
+            return frames.decode_message_size(await self.read_exactly(frames.MESSAGE_PREFIX_BYTES))
+        except FrameError as error:
+            raise CallFailed(StatusCode.INTERNAL, str(error)) from error
+
+    async def read_exactly(self, size_bytes: int) -> bytes:
+        """Return the next bytes of the stream. Raise CallFailed if it ends before them."""
+        while len(self._buffer) < size_bytes:
             if self.future.done():
                 return self.future.result()
             # The window reopens only when the reader needs more, which bounds the buffer.
@@ -204,6 +209,9 @@ class ResponseStream(_Call):
                 self._unconfirmed_bytes = 0
             self._has_news.clear()
             await self._has_news.wait()
+        data = bytes(self._buffer[:size_bytes])
+        del self._buffer[:size_bytes]
+        return data
 
     def cancel(self) -> None:
         if not self.future.done():

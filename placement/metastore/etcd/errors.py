@@ -95,6 +95,13 @@ _ERROR_TYPE_BY_MESSAGE: dict[str, type[PlacementError]] = {
 }
 
 
+def is_response_too_large(failure: CallFailed) -> bool:
+    """Return whether gRPC refused to send a response. It words that differently from 4 GiB on."""
+    return failure.status is StatusCode.RESOURCE_EXHAUSTED and any(
+        text in failure.details for text in ("trying to send message larger", "message too large")
+    )
+
+
 def classify_failure(failure: CallFailed) -> FailureKind:
     code, details = failure.status, failure.details
     known = _FAILURE_KIND_BY_MESSAGE.get(details)

@@ -11,6 +11,7 @@ import hpack
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEAD_SIZE_BYTES = 9
+MESSAGE_PREFIX_BYTES = 5
 FRAME_SIZE_BYTES_DEFAULT = 16_384
 FRAME_SIZE_BYTES_MAX = (1 << 24) - 1
 WINDOW_DEFAULT = 65_535
@@ -171,18 +172,11 @@ def decode_message(body: bytes) -> bytes:
     return body[5:]
 
 
-def take_message(buffer: bytearray) -> bytes | None:
-    """Take the first message out of a stream's buffer, if it is complete, or raise FrameError."""
-    if len(buffer) < 5:
-        return None
-    if buffer[0]:
+def decode_message_size(prefix: bytes) -> int:
+    """Return the size of the message that follows a gRPC prefix, or raise FrameError."""
+    if prefix[0]:
         raise FrameError("a message is compressed")
-    end = 5 + int.from_bytes(buffer[1:5])
-    if len(buffer) < end:
-        return None
-    message = bytes(buffer[5:end])
-    del buffer[:end]
-    return message
+    return int.from_bytes(prefix[1:])
 
 
 def parse_grpc_status(headers: dict[str, str]) -> tuple[int, str]:

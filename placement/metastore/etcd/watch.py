@@ -8,6 +8,7 @@ reachable for `watch_resume_seconds`, because callers must know when their data 
 import asyncio
 import logging
 from collections.abc import AsyncIterator
+from contextlib import aclosing
 from typing import Any, NamedTuple
 
 from placement.errors import MetastoreDenied, MetastoreUnavailable, RevisionCompacted
@@ -16,6 +17,7 @@ from placement.metastore.etcd.errors import (
     FailureKind,
     StatusCode,
     classify_failure,
+    is_response_too_large,
     rejection_error,
 )
 from placement.metastore.etcd.members import (
@@ -27,6 +29,7 @@ from placement.metastore.etcd.members import (
 from placement.metastore.etcd.messages import decode_event
 from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
+from placement.metastore.etcd.watch_responses import read_responses
 from placement.metastore.interface import Event, WatchBatch
 from placement.runtime.clock import Clock
 
@@ -50,6 +53,10 @@ class _StreamLost(Exception):
     """A watch stream broke and can be resumed on a new stream."""
 
 
+class _ResponseTooLarge(_StreamLost):
+    """A response exceeds gRPC's limit of 2 GiB, so etcd must fragment it on the next stream."""
+
+
 async def watch(
     members: EtcdConnections,
     options: EtcdOptions,
@@ -63,8 +70,9 @@ async def watch(
     first = True
     lost_at: float | None = None
     pause = _RETRY_DELAY_SECONDS
+    fragment = False
     while True:
-        stream = _stream_watch_batches(members, options, changes, position)
+        stream = _stream_watch_batches(members, options, changes, position, fragment=fragment)
         try:
             async for batch in stream:
                 lost_at, pause = None, _RETRY_DELAY_SECONDS
@@ -73,6 +81,7 @@ async def watch(
                     position = batch.revision + 1
                     yield batch
         except _StreamLost as error:
+            fragment = isinstance(error, _ResponseTooLarge)
             now = clock.monotonic()
             lost_at = now if lost_at is None else lost_at
             if members.closed or now + pause - lost_at >= options.watch_resume_seconds:
@@ -123,7 +132,12 @@ async def _require_revision(members: EtcdConnections, options: EtcdOptions, posi
 
 
 async def _stream_watch_batches(
-    members: EtcdConnections, options: EtcdOptions, changes: WatchRange, position: int
+    members: EtcdConnections,
+    options: EtcdOptions,
+    changes: WatchRange,
+    position: int,
+    *,
+    fragment: bool = False,
 ) -> Any:
     """Yield the batches of one watch stream, starting with an empty one. Raise _StreamLost if it
     breaks.
@@ -139,7 +153,7 @@ async def _stream_watch_batches(
             prev_kv=changes.previous,
             start_revision=max(position - 1, 1) if position else 0,
             progress_notify=True,
-            fragment=True,
+            fragment=fragment,
         )
     )
     stream = None
@@ -155,15 +169,17 @@ async def _stream_watch_batches(
             await _require_revision(members, options, position)
         yield WatchBatch(position - 1 if position else revision, ())
         held: list[Event] = []
-        while True:
-            response = pb.WatchResponse.FromString(await stream.read())
-            _check_canceled(response)
-            batch = _make_batch(held, response, position)
-            if batch is not None:
-                yield batch
+        async with aclosing(read_responses(stream)) as responses:
+            async for response in responses:
+                _check_canceled(response)
+                batch = _make_batch(held, response, position)
+                if batch is not None:
+                    yield batch
     except CallFailed as error:
         if members.closed:
             raise MetastoreUnavailable("closed") from error
+        if is_response_too_large(error) and not fragment:
+            raise _ResponseTooLarge(f"{member.address}: {error}") from error
         members.avoid(member)
         if classify_failure(error) is FailureKind.REJECTED:
             raise rejection_error(error.details) from error

@@ -161,15 +161,19 @@ def test_closing_the_client_ends_its_watches(peer: Peer) -> None:
     peer.run(scenario)
 
 
-def test_messages_are_reassembled_from_any_pieces() -> None:
-    sent, buffer, received = [b"", b"one", bytes(300)], bytearray(), []
-    for byte in b"".join(map(frames.encode_message, sent)):
-        buffer.append(byte)
-        if (message := frames.take_message(buffer)) is not None:
-            received.append(message)
-    assert received == sent
-    with pytest.raises(frames.FrameError, match="compressed"):
-        frames.take_message(bytearray(b"\x01\0\0\0\0"))
+async def test_messages_are_reassembled_from_any_pieces() -> None:
+    sent, stream = [b"", b"one", bytes(300)], ResponseStream(None, 1, 0)
+
+    async def receive() -> None:
+        for byte in b"".join(map(frames.encode_message, sent)) + b"\x01\0\0\0\0":
+            stream.receive(frames.Frame(frames.DATA, 0, 1, bytes([byte])))
+            await asyncio.sleep(0)
+
+    receiving = asyncio.create_task(receive())
+    assert [await stream.read() for _ in sent] == sent
+    with pytest.raises(CallFailed, match="compressed"):
+        await stream.read()
+    await receiving
 
 
 async def test_deletes_are_sent_unbatched_while_etcd_is_full(
