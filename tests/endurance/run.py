@@ -120,7 +120,7 @@ class EnduranceRun:
     def delete_everything(self) -> None:
         machines, began = self._cluster.machines, time.monotonic()
         drives = sum(len(machine.drives) for machine in machines)
-        full = measure_drives(machines)
+        full, expired_before = measure_drives(machines), self._count_expired_leases()
         self._cluster.delete_buckets()
         self._journal.note("all buckets are deleted")
         at_deletion = now = measure_drives(machines)
@@ -137,6 +137,11 @@ class EnduranceRun:
         self._cluster.await_ok()
         for machine in self._cluster.machines:
             check_internal_errors(machine, self._journal)
+        if expired := self._count_expired_leases() - expired_before:
+            self._journal.report_problem(f"{expired} leases of nodes expired during the deletion")
+
+    def _count_expired_leases(self) -> int:
+        return sum(each.output.count("node's lease has expired") for each in self._cluster.machines)
 
     def _inject_faults(self, seconds: float, sampler: ProcessSampler) -> None:
         """Inject faults, and between them run each procedure once its part of the time has passed."""
