@@ -80,6 +80,7 @@ async def watch(
                     first = False
                     position = batch.revision + 1
                     yield batch
+            fragment = False
         except _StreamLost as error:
             fragment = isinstance(error, _ResponseTooLarge)
             now = clock.monotonic()
@@ -144,6 +145,9 @@ async def _stream_watch_batches(
 
     A watch that starts exactly at the revision being compacted may miss that revision's deletes.
     Starting one revision earlier makes etcd reject the watch instead.
+
+    With `fragment`, the stream ends after the first events that needed no fragments. The next
+    stream repeats only their last revision, so it cannot meet the oversized response again.
     """
     member = members.preferred
     request = pb.WatchRequest(
@@ -169,12 +173,16 @@ async def _stream_watch_batches(
             await _require_revision(members, options, position)
         yield WatchBatch(position - 1 if position else revision, ())
         held: list[Event] = []
+        follows_fragment = False
         async with aclosing(read_responses(stream)) as responses:
             async for response in responses:
                 _check_canceled(response)
                 batch = _make_batch(held, response, position)
                 if batch is not None:
                     yield batch
+                    if fragment and batch.events and not (follows_fragment or response.fragment):
+                        return
+                follows_fragment = response.fragment
     except CallFailed as error:
         if members.closed:
             raise MetastoreUnavailable("closed") from error

@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from typing import NamedTuple
+from unittest.mock import Mock
 
 import pytest
 
@@ -162,7 +163,7 @@ def test_closing_the_client_ends_its_watches(peer: Peer) -> None:
 
 
 async def test_messages_are_reassembled_from_any_pieces() -> None:
-    sent, stream = [b"", b"one", bytes(300)], ResponseStream(None, 1, 0)
+    sent, stream = [b"", b"one", bytes(300)], ResponseStream(Mock(), 1, 0)
 
     async def receive() -> None:
         for byte in b"".join(map(frames.encode_message, sent)) + b"\x01\0\0\0\0":

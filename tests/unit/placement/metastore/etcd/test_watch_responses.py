@@ -1,6 +1,7 @@
 """Large watch responses: how the client splits them, and what it does if etcd cannot send one."""
 
-from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -35,7 +36,7 @@ class ScriptedEtcd:
     async def open(self, path, message, *, metadata):
         self.requests.append(pb.WatchRequest.FromString(message).create_request)
         data, error = self.script.pop(0)
-        stream = ResponseStream(SimpleNamespace(reset_stream=lambda _: None), 1, 0)
+        stream = ResponseStream(Mock(), 1, 0)
         stream.receive(frames.Frame(frames.DATA, 0, 1, encode_response() + data))
         stream.future.set_exception(error)
         return stream
@@ -46,7 +47,7 @@ class ScriptedEtcd:
     def avoid(self, member):
         """There is no other member."""
 
-    async def assert_delivers(self, revisions):
+    async def assert_delivers(self: Any, revisions):
         """Watch from revision 3 to the progress notification, and expect only whole revisions."""
         options = EtcdOptions(("http://etcd:1",))
         batches, seen = watch(self, options, SystemClock(), WatchRange(b"k"), 3), []
@@ -55,7 +56,7 @@ class ScriptedEtcd:
             assert seen == [n for n in revisions if n <= batch.revision]
             if batch.revision == HEADER_REVISION:
                 break
-        await batches.aclose()
+        await batches.aclose()  # type: ignore[attr-defined]
 
 
 def lost():
@@ -87,7 +88,7 @@ async def test_a_watch_resumes_after_the_last_whole_revision_of_a_broken_respons
         "grpc: message too large (5000000000 bytes)",
     ],
 )
-async def test_etcd_is_asked_for_fragments_only_after_a_response_was_too_large(details):
+async def test_a_watch_requests_fragments_only_after_a_response_was_too_large(details):
     etcd = ScriptedEtcd(
         (b"", CallFailed(StatusCode.RESOURCE_EXHAUSTED, details)),
         (encode_response(3, fragment=True) + encode_response(3), lost()),
@@ -95,3 +96,16 @@ async def test_etcd_is_asked_for_fragments_only_after_a_response_was_too_large(d
     )
     await etcd.assert_delivers([3, 3, 4])
     assert [request.fragment for request in etcd.requests] == [False, True, False]
+
+
+async def test_a_watch_stops_requesting_fragments_after_the_first_small_response():
+    too_large = CallFailed(StatusCode.RESOURCE_EXHAUSTED, "grpc: message too large")
+    large = encode_response(3, fragment=True) + encode_response(3)
+    etcd = ScriptedEtcd(
+        (b"", too_large),
+        (encode_response(2) + large + encode_response(4) + encode_response(), lost()),
+        (encode_response(4) + encode_response(), lost()),
+    )
+    await etcd.assert_delivers([3, 3, 4])
+    streams = [(request.start_revision, request.fragment) for request in etcd.requests]
+    assert streams == [(2, False), (2, True), (4, False)]
