@@ -165,11 +165,17 @@ async def read_changes(metastore: Metastore, journal: Journal, after: Position) 
     """Return a page of the changes after a position. It may also name earlier and later ones."""
     gap = Gap.DIVERGED
     if journal.has_passed(after):
+        assert journal.head is not None
+        saved = await _read_entries(metastore, journal, after.revision)
+        # For each new watch, etcd blocks writes while it loads all changes up to the present. Only
+        # the last page of a backlog is therefore read with a watch.
+        if saved is not None and saved.end.revision < journal.head.end:
+            return saved
         try:
             return await watch_changes(metastore, journal, after.revision)
         except RevisionCompacted:
             gap = Gap.OVERFLOWED
-        if (saved := await _read_entries(metastore, journal, after.revision)) is not None:
+        if saved is not None:
             return saved
     return Changes(end=journal.position_at(journal.present), present=journal.present, gap=gap)
 
