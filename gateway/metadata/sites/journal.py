@@ -144,7 +144,11 @@ def encode_entry(changed: tuple[bytes, ...]) -> bytes:
 
 
 async def watch_changes(metastore: Metastore, journal: Journal, after: int) -> Changes:
-    """Return a page of the changes after a revision. Raises RevisionCompacted."""
+    """Return a page of the changes after a revision. Raises RevisionCompacted.
+
+    The keys depend only on `after` and the page's end. Overlapping keepers rely on that when they
+    overwrite each other's parts of an entry.
+    """
     changed: set[bytes] = set()
     end = after
     if after < journal.present:
@@ -152,8 +156,9 @@ async def watch_changes(metastore: Metastore, journal: Journal, after: int) -> C
         batches = metastore.watch(b"\0", EVERYTHING_AFTER, start_revision=after + 1)
         async with aclosing(batches):  # type: ignore[type-var]
             async for batch in batches:
-                changed.update(filter(is_followed, (each.kv.key for each in batch.events)))
                 end = max(end, min(batch.revision, journal.present))
+                listed = (each.kv.key for each in batch.events if each.kv.mod_revision <= end)
+                changed.update(filter(is_followed, listed))
                 if end == journal.present or len(changed) >= KEYS_PER_PAGE:
                     break
     return Changes(
@@ -168,8 +173,11 @@ async def read_changes(metastore: Metastore, journal: Journal, after: Position) 
         assert journal.head is not None
         saved = await _read_entries(metastore, journal, after.revision)
         # For each new watch, etcd blocks writes while it loads all changes up to the present. Only
-        # the last page of a backlog is therefore read with a watch.
-        if saved is not None and saved.end.revision < journal.head.end:
+        # a short last page of a backlog is therefore read with a watch.
+        if saved is not None and (
+            saved.end.revision < journal.head.end
+            or saved.end.revision - after.revision > KEYS_PER_PAGE
+        ):
             return saved
         try:
             return await watch_changes(metastore, journal, after.revision)

@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.sites.journal import ENTRIES, read_changes, read_journal
+from gateway.metadata.sites.journal import ENTRIES, read_changes, read_journal, watch_changes
 from ops.keeper.sites.journal_writer import JournalWriter
 from placement.metastore.interface import Put, Range, Txn, prefix_end
 from placement.runtime.clock import SystemRandomness
@@ -19,7 +19,7 @@ def small_pages(monkeypatch):
     monkeypatch.setattr("gateway.metadata.sites.journal.KEYS_PER_PAGE", KEYS_PER_PAGE)
 
 
-async def write_backlog(metastore, count):
+async def write_backlog(metastore, count, distinct_keys=1000):
     """Write keys, of which the journal lacks the last few. Return the start and their revisions."""
     await metastore.txn(Txn((), (Put(keys.OFFSITE, b""),)))
     writer = JournalWriter(metastore, SystemRandomness())
@@ -29,7 +29,7 @@ async def write_backlog(metastore, count):
     for number in range(count):
         if number % 7 == 0:
             await writer.step({keys.OFFSITE: start})
-        key = keys.OBJECTS + b"%030d" % number
+        key = keys.OBJECTS + b"%030d" % (number % distinct_keys)
         revisions[key] = (await metastore.txn(Txn((), (Put(key, b""),)))).revision
     return start, revisions
 
@@ -45,10 +45,10 @@ async def assert_lists_all(metastore, position, revisions):
         position = page.end
 
 
-@pytest.mark.parametrize("count", [100, 1000])
-async def test_only_the_end_of_a_backlog_is_watched(count):
+@pytest.mark.parametrize(("count", "distinct_keys"), [(100, 100), (1000, 1000), (1000, 3)])
+async def test_only_the_end_of_a_backlog_is_watched(count, distinct_keys):
     metastore = Rig().metadata.metastore
-    start, revisions = await write_backlog(metastore, count)
+    start, revisions = await write_backlog(metastore, count, distinct_keys)
     with patch.object(metastore, "watch", wraps=metastore.watch) as watch:
         await assert_lists_all(metastore, start, revisions)
     oldest = min(call.kwargs["start_revision"] for call in watch.call_args_list)
@@ -61,3 +61,13 @@ async def test_a_watch_replaces_a_damaged_entry():
     entries = (await metastore.range(Range(ENTRIES, prefix_end(ENTRIES)))).kvs
     await metastore.txn(Txn((), (Put(entries[5].key, b"damaged"),)))
     await assert_lists_all(metastore, start, revisions)
+
+
+async def test_later_writes_do_not_change_a_page():
+    """Overlapping keepers write the same parts of an entry, and would lose keys if they differed."""
+    metastore = Rig().metadata.metastore
+    start, _ = await write_backlog(metastore, 5)
+    journal = await read_journal(metastore)
+    page = await watch_changes(metastore, journal, start.revision)
+    await metastore.txn(Txn((), (Put(keys.OBJECTS + bytes(30), b""),)))
+    assert await watch_changes(metastore, journal, start.revision) == page
