@@ -106,6 +106,7 @@ MINIO = _from_conda(
     ("minio-server=2025.01.20.14.49.07", "minio-client=2025.08.13.08.35.41", "rclone=1.73.3"),
     ("minio", "mc", "rclone"),
 )
+_SEAWEEDFS = _from_conda("seaweedfs", ("seaweedfs=4.18",), ("weed",))
 _NODE = _from_conda("node", ("nodejs=24.16.0",), ())
 GRAFANA_LIBRARY = Tool(
     "grafana-data",
@@ -113,7 +114,7 @@ GRAFANA_LIBRARY = Tool(
     _build_grafana_library,
 )
 """`@grafana/data`, which computes the texts and colors of panels, and a Node.js to run it."""
-CI_TOOLS: tuple[Tool, ...] = (PROMETHEUS, CHART_TOOLS, MINIO, GRAFANA_LIBRARY)
+CI_TOOLS: tuple[Tool, ...] = (PROMETHEUS, CHART_TOOLS, MINIO, _SEAWEEDFS, GRAFANA_LIBRARY)
 """`make test` and `make faults` need these tools, and `ETCD`."""
 
 KAFKA = Tool("kafka", (HERE / "kafka.xml").read_text(), _fetch_kafka)
@@ -126,7 +127,6 @@ SOAK_TOOLS: tuple[Tool, ...] = (
     Tool("pgbouncer", "Debian 13's", _build_pgbouncer, ("pgbouncer",), PUBLIC_CACHE),
     _from_pypi("patroni", HERE / "patroni.txt", ("patroni",), PUBLIC_CACHE),
     _from_conda("garage", ("garage=2.2.0",), ("garage",)),
-    _from_conda("seaweedfs", ("seaweedfs=4.18",), ("weed",)),
     _from_conda("uv", ("uv=0.12.21",), ("uv",)),
     CONDA_PYTHON,
     KAFKA,
