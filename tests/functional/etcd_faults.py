@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import signal
 import subprocess
 from pathlib import Path
 
@@ -11,8 +12,11 @@ from ops.machine.directory import MachineDirectory
 from ops.store.cluster_settings import open_cluster_store
 from placement.metastore.etcd import EtcdMember
 from placement.runtime.clock import SystemClock, SystemRandomness
+from tests.support.local_cluster import descendants
 from tests.support.machines import PORT, Machine
+from tests.support.open_files import files_of_process
 from tests.support.programs import packaged_etcd
+from tests.support.signals import signal_all, suspend
 from tests.support.waiting import eventually
 
 ETCD_PORT = PORT + 14
@@ -80,14 +84,25 @@ def await_in_database(machine, key):
 
 
 def flip_key(machine, key):
-    """Flip a bit in every copy of an object's name in the member's database, in place."""
-    content = database_of(machine).read_bytes()
-    assert key in content
-    with database_of(machine).open("r+b") as file:
-        offset = -1
-        while (offset := content.find(key, offset + 1)) >= 0:
-            file.seek(offset)
-            file.write(bytes([key[0] ^ 1]))
+    """Flip a bit in every copy of an object's name in the member's database, in place.
+
+    A running member is suspended first. Many copies are in free pages, and a flip in a page
+    that etcd has just reused would crash it instead of changing the name.
+    """
+    database = database_of(machine)
+    running = descendants(machine.process.pid) if machine.process else ()
+    writers = [pid for pid in running if str(database.resolve()) in files_of_process(pid)]
+    suspend(*writers)
+    try:
+        content = database.read_bytes()
+        assert key in content
+        with database.open("r+b") as file:
+            offset = -1
+            while (offset := content.find(key, offset + 1)) >= 0:
+                file.seek(offset)
+                file.write(bytes([key[0] ^ 1]))
+    finally:
+        signal_all(writers, signal.SIGCONT)
 
 
 def flip_page_header(machine, key):
