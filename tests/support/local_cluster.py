@@ -78,8 +78,10 @@ def _ports_given() -> tuple[set[int], int]:
 def reserve_port(port: int) -> bool:
     """Reserve a loopback port until this process exits, or return False if it is in use."""
     given, locks = _ports_given()
-    with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+    with contextlib.suppress(OSError):
+        # Lock first, so that the probe never occupies a port that another process has reserved.
         fcntl.lockf(locks, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+        socket.create_server(("127.0.0.1", port)).close()
         given.add(port)
         return True
     return False

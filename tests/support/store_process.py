@@ -23,7 +23,7 @@ from ops.cli.admin.main import admin
 from ops.config.environment import NODE_PROCESSES
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
-from tests.support.local_cluster import accepted_variables, kill_group
+from tests.support.local_cluster import accepted_variables, free_ports, kill_group
 from tests.support.warm_start import WarmProcess
 
 # Else each command that a test runs in this process builds the parsers of all of them first.
@@ -65,9 +65,15 @@ class StoreProcess:
     _stdout: int = -1
 
     def start(self, timeout_seconds: float = 60) -> "StoreProcess":
-        """Start the store and wait until it is ready, or fail with its output."""
-        port = self.endpoint.rpartition(":")[2] or "0"
-        admin = self.admin_url.rpartition(":")[2] or "0"
+        """Start the store and wait until it is ready, or fail with its output.
+
+        A restart uses the same ports. They are reserved, because any connection could take an
+        ephemeral port while the store is stopped.
+        """
+        port, admin = (
+            url.rpartition(":")[2] or str(free_ports(1)[0])
+            for url in (self.endpoint, self.admin_url)
+        )
         words = [
             "serve", str(self.directory), "--port", port, "--admin-port", admin, *self.options
         ]  # fmt: skip
