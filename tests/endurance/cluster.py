@@ -30,6 +30,11 @@ ENVIRONMENT = {
     SNAPSHOT_SECONDS: "240",  # the drives keep all changes since the last but one snapshot
 }
 CONSTANTS = {"ops.keeper.gc.sweep.EVERY_SECONDS": 60.0}
+EAGER_HEAP_TRIMMING = {
+    "placement.runtime.malloc._TRIM_SIZE_BYTES": 2 << 20,
+    "placement.runtime.malloc.SLACK_GROWTH_BYTES_MAX": 2 << 20,
+}
+"""By default a heap keeps more free memory than the leak check tolerates, and gathers it slowly."""
 
 
 class Bucket(NamedTuple):
@@ -101,6 +106,7 @@ class Cluster:
         """Keeps the primary and root's keys unchanged from a snapshot until the rewind to it."""
         for machine in (*machines, standby):
             machine.constants, machine.environment = dict(CONSTANTS), dict(ENVIRONMENT)
+        self.first.constants |= EAGER_HEAP_TRIMMING
         machines[-1].constants |= NO_WAITING_FOR_LIMITS  # so that some requests are rejected
         start_cluster(machines, "--scheme", "4+2")
         self.credentials = self.first.state / "credentials.json"

@@ -6,6 +6,8 @@ from typing import NamedTuple
 
 SAMPLES_MIN = 12
 MEMORY_TOLERANCE_BYTES = 8 << 20
+ETCD_MEMORY_TOLERANCE_BYTES = 2 * MEMORY_TOLERANCE_BYTES
+"""Go lets a heap grow to twice its live data, so this allows the same growth of that data."""
 OPEN_FILES_TOLERANCE = 8
 
 

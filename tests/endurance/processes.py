@@ -12,7 +12,12 @@ from storage_node.drive.reader import OPEN_FILES_MAX
 from storage_node.formats.layout import FILES, SEGMENTS
 from tests.bench._watch import tree
 from tests.endurance.journal import Journal
-from tests.endurance.leaks import MEMORY_TOLERANCE_BYTES, OPEN_FILES_TOLERANCE, Levels
+from tests.endurance.leaks import (
+    ETCD_MEMORY_TOLERANCE_BYTES,
+    MEMORY_TOLERANCE_BYTES,
+    OPEN_FILES_TOLERANCE,
+    Levels,
+)
 from tests.support.machines import Machine
 from tests.support.open_files import files_of_process
 
@@ -86,8 +91,11 @@ class ProcessSampler(threading.Thread):
                 continue
             memory = Levels.of([sample.memory_bytes / 2**20 for sample in self._series[pid]])
             files = Levels.of([sample.open_files for sample in self._series[pid]])
+            allowed_bytes = (
+                ETCD_MEMORY_TOLERANCE_BYTES if name == "etcd" else MEMORY_TOLERANCE_BYTES
+            )
             for levels, tolerance, unit in (
-                (memory, MEMORY_TOLERANCE_BYTES / 2**20, "MiB of memory"),
+                (memory, allowed_bytes / 2**20, "MiB of memory"),
                 (files, OPEN_FILES_TOLERANCE, "open files"),
             ):
                 text = f"`{name}` had {', '.join(f'{level:.1f}' for level in levels)} {unit}"
