@@ -146,6 +146,10 @@ class Response:
         if self.status and not self.headers.keys() & {"content-length", "transfer-encoding"}:
             self.is_complete = True
 
+    def close(self) -> None:
+        """Drop the parser, whose callbacks keep this response in a reference cycle."""
+        del self._parser
+
     def on_message_begin(self) -> None:
         if self.status:  # an unsolicited second response
             self.keep_alive = False
@@ -263,9 +267,16 @@ class Connection(asyncio.Protocol):
             else:
                 self._transport.pause_reading()
 
+    def end_request(self) -> Response:
+        """Return the response, and break the reference cycles that would keep both bodies alive."""
+        response, self._response = self.response, None
+        response.close()
+        if self._failure is not None:  # Its traceback holds the frames that use this connection.
+            self._failure = ConnectionError("the connection was closed")
+        return response
+
     def mark_idle(self) -> None:
         self.set_reading(True)
-        self._response = None
         self.idle_since = asyncio.get_running_loop().time()
 
     def close(self) -> None:
@@ -361,7 +372,7 @@ class _ConnectionPool:
 
     def release(self, origin: Origin, connection: Connection) -> None:
         """Return a connection to the pool after a request, or close it if it cannot be reused."""
-        response = connection.response
+        response = connection.end_request()
         is_quiet = connection.is_open and connection.is_writable and not connection.owes_body
         if response.is_complete and response.keep_alive and is_quiet and not self._is_closed:
             connection.mark_idle()

@@ -8,7 +8,7 @@ import asyncio
 import gc
 import random
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -18,6 +18,8 @@ from gateway.access.authorization import RequestAuthorizer
 from gateway.app import Gateway
 from gateway.blobs.read.reader import BlobReader
 from gateway.http.message import HttpRequest
+from gateway.http_client.client import REQUEST_ERRORS, HttpClient, Request, Response
+from gateway.http_client.download import StreamedResponse
 from gateway.metrics import RequestCounts
 from gateway.operations import keepalive_responses
 from gateway.operations.keepalive_responses import (
@@ -141,4 +143,42 @@ async def test_authorized_request_is_freed() -> None:
     with count_survivors(RequestAuthorizer, S3Request) as survivors:
         assert await send("GET", b"/bucket/pub/missing") == 403
         assert await send("PUT", b"/bucket/k") == 403
+    assert survivors.count == 0
+
+
+REPLIES = {
+    "kept open": b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\ndata",
+    "closed": b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\ndata",
+    "cut off": b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ndata",
+    "malformed": b"data",
+    "missing": b"",
+}
+
+
+@pytest.mark.parametrize("reply", REPLIES)
+@pytest.mark.parametrize("new_response", [None, StreamedResponse])
+async def test_outgoing_request_and_its_response_are_freed(reply: str, new_response: Any) -> None:
+    """A standby site receives every object in such responses, and an offsite copy sends them."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer):
+            await reader.readuntil(b"body")
+            writer.write(REPLIES[reply])
+            if reply == "kept open":
+                await reader.read()
+
+    async def is_successful(client: HttpClient, url: str) -> bool:
+        request = Request.to_url("PUT", url, {}, b"body")
+        with suppress(*REQUEST_ERRORS):
+            async with client.exchange(request, new_response) as connection:
+                await connection.read_body()
+                return True
+        return False
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
+        client = HttpClient(timeout_seconds=30, body_size_bytes_max=100, is_direct=True)
+        with closing(client), count_survivors(Request, Response) as survivors:
+            assert await is_successful(client, url) == (reply in ("kept open", "closed"))
+            await asyncio.sleep(0.01)
     assert survivors.count == 0
