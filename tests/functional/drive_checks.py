@@ -2,7 +2,6 @@
 
 import contextlib
 import random
-import signal
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -10,7 +9,7 @@ from typing import Any
 from tests.support.bucket_contents import contents
 from tests.support.health_oracle import check_health
 from tests.support.local_cluster import descendants
-from tests.support.signals import signal_all, suspend
+from tests.support.signals import suspended
 from tests.support.store_process import StoreProcess, processes_of
 from tests.support.waiting import eventually
 
@@ -24,12 +23,8 @@ FAST_REOPEN = {"storage_node.drive.supervisor.REOPEN_SECONDS_MAX": 1.0}
 def paused(store: StoreProcess, role: str) -> Iterator[None]:
     """Stop the store's process with this role, and its children, for the duration of the block."""
     (pid,) = processes_of(store, role)
-    pids = [pid, *descendants(pid)]
-    suspend(*pids)
-    try:
+    with suspended(pid, *descendants(pid)):
         yield
-    finally:
-        signal_all(pids, signal.SIGCONT)
 
 
 def put_objects(store: StoreProcess, prefix: str) -> dict[str, bytes]:

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import signal
 import subprocess
 from pathlib import Path
 
@@ -16,7 +15,7 @@ from tests.support.local_cluster import descendants
 from tests.support.machines import PORT, Machine
 from tests.support.open_files import files_of_process
 from tests.support.programs import packaged_etcd
-from tests.support.signals import signal_all, suspend
+from tests.support.signals import suspended
 from tests.support.waiting import eventually
 
 ETCD_PORT = PORT + 14
@@ -92,8 +91,7 @@ def flip_key(machine, key):
     database = database_of(machine)
     running = descendants(machine.process.pid) if machine.process else ()
     writers = [pid for pid in running if str(database.resolve()) in files_of_process(pid)]
-    suspend(*writers)
-    try:
+    with suspended(*writers):
         content = database.read_bytes()
         assert key in content
         with database.open("r+b") as file:
@@ -101,8 +99,6 @@ def flip_key(machine, key):
             while (offset := content.find(key, offset + 1)) >= 0:
                 file.seek(offset)
                 file.write(bytes([key[0] ^ 1]))
-    finally:
-        signal_all(writers, signal.SIGCONT)
 
 
 def flip_page_header(machine, key):

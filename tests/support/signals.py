@@ -22,6 +22,16 @@ def suspend(*pids: int) -> None:
     _await_stopped(pids)
 
 
+@contextlib.contextmanager
+def suspended(*pids: int) -> Iterator[None]:
+    """Stop processes, which must exist, for the duration of the block."""
+    suspend(*pids)
+    try:
+        yield
+    finally:
+        signal_all(pids, signal.SIGCONT)
+
+
 def signal_all(pids: Iterable[int], number: int) -> None:
     """Send a signal to each of the processes that still exists."""
     signaled = []
