@@ -11,7 +11,12 @@ from ops.health.result import State
 from tests.bench._flood import encode_request
 from tests.bench.large import launcher, objects, usage
 from tests.bench.large.objects import BUCKET
-from tests.bench.large.preparation import confirm_recovery, running, wait_for_quiet_drives
+from tests.bench.large.preparation import (
+    confirm_recovery,
+    load_page_cache,
+    running,
+    wait_for_quiet_drives,
+)
 from tests.bench.large.store import BenchmarkFailed, Store
 from tests.bench.large.usage import CpuSeconds
 
@@ -109,6 +114,7 @@ def measure_requests(store: Store, workload: Workload) -> Turns:
     with running(store, constants):
         wait_for_quiet_drives(store)
         for name, work, count in cases:
+            load_page_cache(store)  # some hosts evict unused files within a minute
             work(count)
             rounds = []
             for _ in range(REQUEST_ROUNDS):
