@@ -28,6 +28,8 @@ from tests.support.store_process import StoreProcess
 from tests.support.webhook_server import WebhookServer, notify
 
 ETCD_QUOTA_BYTES = 36 << 20
+# etcd's reported size grows only at a commit. With batches, it could jump past the quota.
+ETCD_ARGUMENTS = ("--quota-backend-bytes", str(ETCD_QUOTA_BYTES), "--backend-batch-limit", "1")
 
 
 @dataclass
@@ -111,7 +113,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     mounted = run("mount", "-t", "tmpfs", "-o", f"size={DISK_SIZE_BYTES}", "tmpfs", str(disk))
     stop = threading.Event()
     client = threading.Thread(target=load, args=(store, stop))
-    etcd = EtcdCluster(1, fsync=True, arguments=("--quota-backend-bytes", str(ETCD_QUOTA_BYTES)))
+    etcd = EtcdCluster(1, fsync=True, arguments=ETCD_ARGUMENTS)
     writer = threading.Thread(target=write_to_etcd, args=(etcd.endpoints[0], stop))
     prometheus: Prometheus | None = None
     webhook = WebhookServer()
@@ -201,11 +203,11 @@ def test_drive_full_alert_fires_and_resolves(scene: Scene) -> None:
 
 
 def test_etcd_space_alert_fires_and_resolves(scene: Scene) -> None:
-    """Its file, which grows in large steps, nears the quota; then it is compacted and defragmented."""
+    """Its file nears the quota; then it is compacted and defragmented."""
     prometheus, url = scene.prometheus, scene.etcd_url
     assert "OstrakaEtcdHeadroom" not in prometheus.firing()
-    large = text(bytes(1 << 20))
-    for number in range(40):
+    large = text(bytes(256 << 10))
+    for number in range(160):
         if int(call_etcd_json(url, "maintenance/status")["dbSize"]) > 0.85 * ETCD_QUOTA_BYTES:
             break
         call_etcd_json(url, "kv/put", key=text(b"large%d" % number), value=large)
@@ -213,9 +215,6 @@ def test_etcd_space_alert_fires_and_resolves(scene: Scene) -> None:
     gone = call_etcd_json(url, "kv/deleterange", key=text(b"large"), range_end=text(b"larg\xff"))
     call_etcd_json(url, "kv/compaction", revision=gone["header"]["revision"], physical=True)
     call_etcd_json(url, "maintenance/defragment")
-    for alarm in call_etcd_json(url, "maintenance/alarm", action="GET").get("alarms", ()):
-        # The file may have grown beyond the quota at once: etcd takes no writes until somebody says so.
-        call_etcd_json(url, "maintenance/alarm", action="DEACTIVATE", **alarm)
     scene.prometheus.wait_for("OstrakaEtcdHeadroom", fires=False)
     assert "OstrakaEtcdNoLeader" not in prometheus.firing()
 
