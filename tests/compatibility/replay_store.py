@@ -2,11 +2,14 @@
 
 import json
 import shutil
+import sqlite3
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
+from gateway.metadata.keys import EVENTS
+from placement.metastore.interface import prefix_end
 from tests.compatibility.checkout import Checkout
 from tests.compatibility.replay_cases import Case
 from tests.compatibility.replay_client import Keys, ReplayClient, Request, Response
@@ -52,6 +55,14 @@ def _run_case(client: ReplayClient, case: Case) -> list[Response]:
         response = client.require(with_ids(request))
         responses.append(response)
     return [*responses, client.send(with_ids(case.request))]
+
+
+def _count_queued_events(store: StoreProcess) -> int:
+    """Read the queue itself, which all releases keep under one prefix. Its gauge lags by seconds."""
+    path = store.directory / "metadata" / "metadata.sqlite"
+    with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as database:
+        query = "SELECT count(*) FROM kv WHERE key >= ? AND key < ?"
+        return int(database.execute(query, (EVENTS, prefix_end(EVENTS))).fetchone()[0])
 
 
 class ConfiguredStore:
@@ -110,14 +121,6 @@ class ConfiguredStore:
         return outcomes
 
     def _has_all_events(self, store: StoreProcess) -> bool:
-        """The marker can overtake other events, so metrics that count it must show an empty queue."""
-        messages = list(self._hook.messages)
-        if not any(message.get("Key") == END_MARKER for message in messages):
-            return False
-        try:
-            metrics = store.metrics()
-        except TimeoutError:  # on a busy machine; the caller retries until its own deadline
-            return False
-        delivered = metrics.get('ostraka_events_delivered_total{destination="hook"}', 0)
-        is_current = delivered >= len(set(map(json.dumps, messages)))
-        return is_current and metrics['ostraka_events_waiting{destination="hook"}'] == 0
+        """The marker can overtake other events, so the queue must be empty too."""
+        has_marker = any(message.get("Key") == END_MARKER for message in list(self._hook.messages))
+        return has_marker and not _count_queued_events(store)

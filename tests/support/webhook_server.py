@@ -6,6 +6,13 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 
+class _BurstServer(ThreadingHTTPServer):
+    """A keeper opens many connections at once. With the default backlog of 5, some stall for seconds."""
+
+    request_queue_size = 1024
+    daemon_threads = True
+
+
 class WebhookServer:
     """A server on a free loopback port. `messages` holds the accepted requests in order of
     arrival.
@@ -32,8 +39,7 @@ class WebhookServer:
             def log_message(self, format: str, *arguments: object) -> None:
                 """Suppress the request log."""
 
-        self._server = ThreadingHTTPServer(("127.0.0.1", port), Handler)
-        self._server.daemon_threads = True
+        self._server = _BurstServer(("127.0.0.1", port), Handler)
         self.port: int = self._server.server_address[1]
         self.url = f"http://127.0.0.1:{self.port}/events?of=ostraka"
         threading.Thread(target=self._server.serve_forever, daemon=True).start()
