@@ -17,7 +17,8 @@ from tests.support.cluster_clients import client_of
 from tests.support.local_cluster import LocalCluster
 from tests.support.small_cluster import small_cluster
 
-OBJECTS = int(os.environ.get("SIZED_OBJECTS", "1000"))
+OBJECTS = int(os.environ.get("SIZED_OBJECTS", "5000"))
+"""Pages that etcd has yet to free count as used. They can add 200 KB, which is spread over these."""
 QUOTA_BYTES = 8 << 30
 
 pytestmark = [
