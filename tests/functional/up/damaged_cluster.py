@@ -83,7 +83,7 @@ class DamagedCluster:
         if name not in names:
             return None
         began, mark = time.monotonic(), len(victim.output)
-        self._put(self._clients[0], 100)
+        self._write_between_damages()
         if when != RUNNING:
             victim.kill()
             path, mark = self._file_of(kind), 0
@@ -189,6 +189,15 @@ class DamagedCluster:
             return f"cannot write: {error}"
         return "".join(map(self._read_all, self._clients))
 
+    def _write_between_damages(self):
+        """etcd's periodic check can raise its alarm after the last damage has healed, until `up` clears it."""
+        try:
+            self._put(self._clients[0], 100)
+        except ClientError as error:
+            if error.response["Error"]["Code"] != "ServiceUnavailable":
+                raise
+            self.await_healthy()
+
     def _put(self, client, size_bytes):
         """Small objects overwrite each other, so that the number of objects to read stays small."""
         key = f"size-{size_bytes}-{self._chance.randrange(4)}"
@@ -209,7 +218,7 @@ class DamagedCluster:
             self.victim.invite()
 
         def exists():
-            self._put(self._clients[0], 100)  # etcd writes a snapshot after enough changes
+            self._write_between_damages()  # etcd writes a snapshot after enough changes
             return any(path.stat().st_size for path in machine_files(state).get(kind, []))
 
         eventually(exists, HEAL_SECONDS, f"there is no {kind.name}")
