@@ -74,11 +74,12 @@ SAVE_INTERVAL_SECONDS = 20.0
 REQUEST_POLL_SECONDS_MIN = 0.02
 REQUEST_POLL_SECONDS_MAX = 0.5
 RETRY_SECONDS = 20.0
-RETRY_FACTOR = 10.0
-"""The minimum delay before retrying an incomplete scan, as a multiple of that scan's duration.
+"""The delay before an incomplete scan is retried for the first time, because the cause may be brief.
 
 A scan is incomplete if, for example, a node did not respond or a drive was full.
 """
+RETRY_FACTOR = 10.0
+"""The minimum delay before each further retry, as a multiple of the last scan's duration."""
 NODE_RETRY_SECONDS = 1.0
 NODE_WAIT_SECONDS_MAX = 20.0
 """How long a registered node may fail to respond before that is reported as a failure of the job."""
@@ -105,6 +106,8 @@ class _RunningScan(msgspec.Struct):
     began: float = 0.0
     node_runs: Mapping[str, bytes] = msgspec.field(default_factory=dict)
     walk_seconds: float = 0.0
+    is_retry: bool = False
+    """Whether the scan began when the retry of an incomplete one was due."""
     unreachable_since: float | None = None
     missing_by_slot: Counter[int] = msgspec.field(default_factory=Counter)
     requested_slots: set[int] = msgspec.field(default_factory=set)
@@ -226,7 +229,7 @@ class ShardScan:
             # An offline drive is no longer waited for, so its shards must be rebuilt.
             or progress.unseen - view.awaited - view.live
             or self.redundancy.has_seen_other_damage(self.damaged_records.scanned)
-            or (self._needs_retry and self._clock.monotonic() >= self._retry_at)
+            or self._is_retry_due()
         ):
             return True
         return self._catch_up is None and bool(
@@ -238,6 +241,9 @@ class ShardScan:
                 self._metastore, _awaited_drive_slots(view) | self._unwritable_slots(view)
             )
         )
+
+    def _is_retry_due(self) -> bool:
+        return self._needs_retry and self._clock.monotonic() >= self._retry_at
 
     async def _newest_covered_epoch(self, scanned: int, view: PlacementView) -> int:
         """Return the view's epoch if a scan under the map `scanned` holds for it, or else `scanned`."""
@@ -375,6 +381,7 @@ class ShardScan:
         scan = _RunningScan(
             now + SAVE_INTERVAL_SECONDS, moved, _drive_states(view), waiting_since=now
         )
+        scan.is_retry = self._is_retry_due()
         self.progress.examined, self.progress.expected = 0, self.progress.known or None
         self.damaged_records.begin()
         saved = await load_scan(self._metastore) if self._may_resume else None
@@ -638,7 +645,8 @@ class ShardScan:
         # A move may have made room for another. If nothing moved, scanning again would not help.
         self._moved_some = progress.misplaced > 0 and totals.moved > scan.moved_before
         self._needs_retry = findings.needs_retry or bool(findings.unlisted or progress.misplaced)
-        pause = max(RETRY_SECONDS, RETRY_FACTOR * scan.walk_seconds)
+        is_first_failure = self._needs_retry and not scan.is_retry
+        pause = max(RETRY_SECONDS, 0.0 if is_first_failure else RETRY_FACTOR * scan.walk_seconds)
         self._retry_at = self._clock.monotonic() + pause
         if not progress.due:  # a restart right after `ok` must find the result
             await self.redundancy.save()

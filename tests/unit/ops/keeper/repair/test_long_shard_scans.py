@@ -18,7 +18,7 @@ from ops.keeper.repair.scan_state import load_scan
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.ids import BlobId
 from placement.metastore.interface import DeleteRange, Txn, key_exists_condition
-from storage_node.interface import ShardHolder, ShardId
+from storage_node.interface import ShardHolder, ShardId, ShardOutcome
 from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.repair_cluster import (
     DRIVES,
@@ -60,6 +60,43 @@ async def test_scan_resumes_where_a_node_failed_to_respond(monkeypatch: pytest.M
     cluster.repair.scan.restart()
     with pytest.raises(PeerUnavailable):
         await cluster.repair.work()
+
+
+@pytest.fixture
+async def slow_cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    """A cluster whose scans take at least an hour, and whose last scan could not use one drive."""
+    cluster = await create_filled_cluster()
+    drive = cluster.node.drives[DRIVES[1]]
+    drive.shards.clear()
+    drive.fails = ShardOutcome.DRIVE_FAILED
+    check_placement = scan_job.check_placement
+
+    async def check_slowly(*arguments):
+        cluster.clock.seconds += 3600.0
+        return await check_placement(*arguments)
+
+    monkeypatch.setattr(scan_job, "check_placement", check_slowly)
+    await cluster.repair.work()
+    assert cluster.repair.progress.missing
+    return cluster
+
+
+async def test_a_long_scan_that_met_a_brief_failure_is_soon_repeated(slow_cluster: Cluster) -> None:
+    """The drive is back before the keeper has seen it fail, so nothing else starts a scan."""
+    slow_cluster.node.drives[DRIVES[1]].fails = None
+    slow_cluster.clock.seconds += 60.0
+    await slow_cluster.repair.work()
+    assert slow_cluster.repair.progress.pending_shard_count(slow_cluster.live) == 0
+
+
+async def test_a_lasting_failure_does_not_keep_the_keeper_scanning(slow_cluster: Cluster) -> None:
+    slow_cluster.clock.seconds += 60.0
+    assert await slow_cluster.repair.work()
+    for _ in range(2):
+        slow_cluster.clock.seconds += 9 * 3600.0
+        assert not await slow_cluster.repair.work()
+        slow_cluster.clock.seconds += 100 * 3600.0
+        assert await slow_cluster.repair.work()
 
 
 @pytest.mark.parametrize("objects", [300, 900])
