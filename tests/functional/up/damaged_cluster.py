@@ -191,12 +191,18 @@ class DamagedCluster:
 
     def _write_between_damages(self):
         """etcd's periodic check can raise its alarm after the last damage has healed, until `up` clears it."""
+        cleared_before = self._count_cleared_alarms()
         try:
             self._put(self._clients[0], 100)
         except ClientError as error:
             if error.response["Error"]["Code"] != "ServiceUnavailable":
                 raise
             self.await_healthy()
+            if self._count_cleared_alarms() == cleared_before:
+                raise
+
+    def _count_cleared_alarms(self):
+        return sum(machine.output.count("CORRUPT alarm is cleared") for machine in self.machines)
 
     def _put(self, client, size_bytes):
         """Small objects overwrite each other, so that the number of objects to read stays small."""
