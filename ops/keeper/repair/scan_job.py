@@ -22,6 +22,7 @@ from functools import partial
 
 import msgspec
 
+from gateway.metadata.records import BlobRef
 from ops.keeper.framework.layout import RangeLayout
 from ops.keeper.framework.roster import KeeperReport
 from ops.keeper.repair import damage_marks
@@ -88,6 +89,12 @@ BLOBS_PER_SECOND = 10_000
 """About how fast a scan is. It waits for an absent drive for as long as starting over would take."""
 REBUILDS_BEFORE_DELEGATING = 16
 """The number of missing shards per drive at which the scan hands their rebuild to all keepers."""
+MOVES_BEFORE_DELEGATING = 16
+"""The number of misplaced blobs at which the scan has all keepers search for the others.
+
+Naming them page by page takes half a second per page, because the other keepers poll for requests.
+Each further search needs this many times as many blobs, because a search may not help.
+"""
 
 log = logging.getLogger("ostraka.keeper.repair")
 
@@ -112,6 +119,9 @@ class _RunningScan(msgspec.Struct):
     missing_by_slot: Counter[int] = msgspec.field(default_factory=Counter)
     requested_slots: set[int] = msgspec.field(default_factory=set)
     """The drives whose missing shards this scan has already asked the keepers to rebuild."""
+    misplaced_blobs: int = 0
+    search_at_blobs: int = MOVES_BEFORE_DELEGATING
+    """The value of `misplaced_blobs` at which the keepers are next asked to search for more."""
     is_page_handed_over: bool = False
     """Whether the keepers were already asked to move the misplaced shards of the current page."""
     proven_position: ScanPosition = ScanPosition()
@@ -491,13 +501,21 @@ class ShardScan:
             )
             scan.requested_slots |= slots
         elif misplaced and not scan.is_page_handed_over:
-            await self._request_range_repairs(
-                scan, RangeRequest(blobs=tuple(misplaced[:PAGE_BLOBS]))
-            )
-            scan.is_page_handed_over = True
+            await self._delegate_moves(scan, misplaced)
         else:
             scan.missing_by_slot, scan.is_page_handed_over = missing, False
         return scan.waiting_since is not None
+
+    async def _delegate_moves(self, scan: _RunningScan, misplaced: Sequence[BlobRef]) -> None:
+        """Name a page's misplaced blobs to the keepers, or have them search if there are many."""
+        found = scan.misplaced_blobs + len(misplaced)
+        if found >= scan.search_at_blobs:
+            await self._request_range_repairs(scan, RangeRequest(everything=True))
+            scan.search_at_blobs = found * MOVES_BEFORE_DELEGATING
+        else:
+            request = RangeRequest(blobs=tuple(misplaced[:PAGE_BLOBS]))
+            await self._request_range_repairs(scan, request)
+            scan.misplaced_blobs, scan.is_page_handed_over = found, True
 
     # -- Reading the records --
 

@@ -122,6 +122,26 @@ async def test_small_blobs_are_rebuilt_with_few_requests(objects, monkeypatch) -
     assert len(calls.mock_calls) < 50 + objects / 10
 
 
+@pytest.mark.parametrize("objects", [200, 600])
+async def test_moves_that_the_range_leaders_missed_need_few_requests(objects, monkeypatch) -> None:
+    """A range leader may list its shards before it sees a new drive. Each request costs a wait."""
+    monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
+    monkeypatch.setattr(inventory, "BLOBS_PER_NODE", 1)
+    cluster = await create_filled_cluster(objects, partitions=4)
+    repair, drives = cluster.repair, cluster.node.drives
+    await repair.scan.work()
+    await repair.finish_passes()
+    before = {name: set(drive.shards) for name, drive in drives.items()}
+    for ref in (ref for ref in cluster.refs if ref.k == 1):
+        order, shard = cluster.placement.write_order(BlobId(ref.blob)), ShardId(BlobId(ref.blob), 0)
+        drives[order[4].drive_id].shards[shard] = drives[order[0].drive_id].shards.pop(shard)
+    monkeypatch.setattr(scan_job, "post_requests", spy := mock.AsyncMock(side_effect=post_requests))
+    await repair.work()
+    assert {name: set(drive.shards) for name, drive in drives.items()} == before
+    assert (repair.progress.due, repair.progress.misplaced) == (False, 0)
+    assert spy.call_count < 10
+
+
 async def test_object_deleted_while_the_scan_waits_does_not_count_as_lost() -> None:
     """The scan reads a page, hands its misplaced shards over, and must then read it again."""
     cluster = await create_filled_cluster()
