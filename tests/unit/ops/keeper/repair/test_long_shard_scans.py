@@ -69,11 +69,10 @@ async def slow_cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     drive = cluster.node.drives[DRIVES[1]]
     drive.shards.clear()
     drive.fails = ShardOutcome.DRIVE_FAILED
-    check_placement = scan_job.check_placement
 
     async def check_slowly(*arguments):
         cluster.clock.seconds += 3600.0
-        return await check_placement(*arguments)
+        return await inventory.check_placement(*arguments)
 
     monkeypatch.setattr(scan_job, "check_placement", check_slowly)
     await cluster.repair.work()
