@@ -65,6 +65,7 @@ def test_a_standby_that_was_away_copies_only_the_difference(
         status = sites.catch_up()
         sites.assert_equal()
         assert (status["copied"], status["kept_bucket"]) == (30, "")
+        sites.second.read(0)
         assert ("comparing all records" in sites.second.output) == (not journal_bytes)
         eventually(lambda: not read_records(sites.first, ENTRIES), 30)
 

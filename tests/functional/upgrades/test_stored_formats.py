@@ -60,6 +60,7 @@ def is_fully_scanned(store: StoreProcess) -> bool:
     status: dict[str, Any] = store.admin("status")
     return bool(
         (status["state"], status["repairs_pending"], status["orphan_shards"]) == ("ok", 0, 0)
+        and "sweep" in status["duties"]  # a cluster lists a job once its leader has reported
         and status["duties"]["sweep"]["per_second"] > 0
     )
 
