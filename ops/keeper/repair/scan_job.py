@@ -114,7 +114,7 @@ class _RunningScan(msgspec.Struct):
     node_runs: Mapping[str, bytes] = msgspec.field(default_factory=dict)
     walk_seconds: float = 0.0
     is_retry: bool = False
-    """Whether the scan began when the retry of an incomplete one was due."""
+    """Whether the previous scan was incomplete."""
     unreachable_since: float | None = None
     missing_by_slot: Counter[int] = msgspec.field(default_factory=Counter)
     requested_slots: set[int] = msgspec.field(default_factory=set)
@@ -239,7 +239,7 @@ class ShardScan:
             # An offline drive is no longer waited for, so its shards must be rebuilt.
             or progress.unseen - view.awaited - view.live
             or self.redundancy.has_seen_other_damage(self.damaged_records.scanned)
-            or self._is_retry_due()
+            or (self._needs_retry and self._clock.monotonic() >= self._retry_at)
         ):
             return True
         return self._catch_up is None and bool(
@@ -251,9 +251,6 @@ class ShardScan:
                 self._metastore, _awaited_drive_slots(view) | self._unwritable_slots(view)
             )
         )
-
-    def _is_retry_due(self) -> bool:
-        return self._needs_retry and self._clock.monotonic() >= self._retry_at
 
     async def _newest_covered_epoch(self, scanned: int, view: PlacementView) -> int:
         """Return the view's epoch if a scan under the map `scanned` holds for it, or else `scanned`."""
@@ -391,7 +388,7 @@ class ShardScan:
         scan = _RunningScan(
             now + SAVE_INTERVAL_SECONDS, moved, _drive_states(view), waiting_since=now
         )
-        scan.is_retry = self._is_retry_due()
+        scan.is_retry = self._needs_retry
         self.progress.examined, self.progress.expected = 0, self.progress.known or None
         self.damaged_records.begin()
         saved = await load_scan(self._metastore) if self._may_resume else None

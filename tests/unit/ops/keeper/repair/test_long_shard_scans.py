@@ -98,6 +98,15 @@ async def test_a_lasting_failure_does_not_keep_the_keeper_scanning(slow_cluster:
         assert await slow_cluster.repair.work()
 
 
+async def test_a_lasting_failure_does_not_double_the_other_scans(slow_cluster: Cluster) -> None:
+    slow_cluster.clock.seconds += 60.0
+    await slow_cluster.repair.work()
+    slow_cluster.repair.progress.covered -= {DRIVES[3]}  # another drive was offline for a moment
+    assert await slow_cluster.repair.work()
+    slow_cluster.clock.seconds += 60.0
+    assert not await slow_cluster.repair.work()
+
+
 @pytest.mark.parametrize("objects", [300, 900])
 async def test_small_blobs_are_rebuilt_with_few_requests(objects, monkeypatch) -> None:
     """With one flush per blob, rebuilding a drive of small objects would take days."""
@@ -123,7 +132,7 @@ async def test_small_blobs_are_rebuilt_with_few_requests(objects, monkeypatch) -
 
 @pytest.mark.parametrize("objects", [200, 600])
 async def test_moves_that_the_range_leaders_missed_need_few_requests(objects, monkeypatch) -> None:
-    """A range leader may list its shards before it sees a new drive. Each request costs a wait."""
+    """A range leader skips moves while a node is unreachable. Each request costs a wait."""
     monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
     monkeypatch.setattr(inventory, "BLOBS_PER_NODE", 1)
     cluster = await create_filled_cluster(objects, partitions=4)
