@@ -48,6 +48,12 @@ class PlacementView:
         return frozenset(drive.drive_id for drive in drives if drive.state is not DriveState.OUT)
 
     @cached_property
+    def new_drives(self) -> frozenset[DriveId]:
+        """The drives that an earlier map lacks, and that may have yet to receive their shards."""
+        earlier = [{drive.drive_id for drive in one.drives} for one in self.earlier_maps]
+        return frozenset(d for d in self.drives_by_id if any(d not in one for one in earlier))
+
+    @cached_property
     def absent(self) -> frozenset[DriveId]:
         """The drives in use that are offline, and may return with all their shards."""
         return ((self.awaited | self.unreachable) & self.drives_in_use) - self.live - self.lost

@@ -331,7 +331,7 @@ class RangeLeader:
         if done:
             await records.close_requests(self._metastore, done)
         if self._unsaved_seconds >= SAVE_INTERVAL_SECONDS or (self._has_ended and not self._passes):
-            if progress := self._plan.unsaved_progress():
+            if progress := self._plan.unsaved_progress(self._failed):
                 await records.save_progress(self._metastore, progress)
                 self._plan.mark_saved(progress)
             self._unsaved_seconds, self._has_ended = 0.0, False

@@ -120,9 +120,12 @@ class RepairPlan:
     def partitions_left(self) -> int:
         return len(self._in_pass)
 
-    def progress_of(self, number: int) -> RangeProgress:
+    def progress_of(self, number: int, failed: Collection[int] = ()) -> RangeProgress:
+        """Return a range's progress, in which the next leader finds the `failed` partitions due."""
         signatures = tuple(
-            NEVER_REPAIRED if partition in self._requested else self._repaired[partition]
+            NEVER_REPAIRED
+            if partition in self._requested or partition in failed
+            else self._repaired[partition]
             for partition in self._layout.partitions_of(number)
         )
         revision = self._request_revisions[number]
@@ -130,8 +133,8 @@ class RepairPlan:
             signatures=signatures, request_revision=revision, pass_size=self.pass_size
         )
 
-    def unsaved_progress(self) -> dict[int, RangeProgress]:
-        progress = {number: self.progress_of(number) for number in self._ranges}
+    def unsaved_progress(self, failed: Collection[int]) -> dict[int, RangeProgress]:
+        progress = {number: self.progress_of(number, failed) for number in self._ranges}
         return {number: one for number, one in progress.items() if one != self._saved.get(number)}
 
     def mark_saved(self, progress: Mapping[int, RangeProgress]) -> None:

@@ -54,7 +54,7 @@ class RangeRequest(Record, frozen=True, kw_only=True):
 class RangeProgress(Record, frozen=True, kw_only=True):
     """The checksum of the drive states (signature) at the last repair of each partition of a range.
 
-    The partitions that the request of `request_revision` still waits for have the signature 0.
+    The signature is 0 if the pass failed, or if the request of `request_revision` still waits for it.
     `pass_size` is the number of partitions that the leader found to fit into one pass.
     """
 

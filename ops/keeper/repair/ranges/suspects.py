@@ -38,13 +38,16 @@ class PartitionSignatures:
     A partition needs repair if its signature differs from the one at its last repair. That is how a
     lost drive, or a change of the map, concerns only its own partitions. A short absence changes no
     signature: nothing can be repaired until the drive returns, and the shard scan then asks for it.
+    A new drive is the exception. It is absent at first, and passes must run again once it is online.
     """
 
     def __init__(self, view: PlacementView) -> None:
         self._view = view
         self._widths = sorted({scheme.width for scheme in schemes_in_use(view.placement.map)})
+        arriving = view.new_drives & view.absent
         self._states = {
-            drive.slot: drive.drive_id + bytes([drive.drive_id in view.present, 0])
+            drive.slot: drive.drive_id
+            + bytes([drive.drive_id in view.present, drive.drive_id in arriving])
             for drive in view.placement.map.drives
         }
         if view.placement.map.open_epochs:  # any new epoch makes running moves fail
@@ -90,8 +93,7 @@ class RepairNeedEstimator:
         self._view = view
         self._schemes = schemes_in_use(cluster)
         self._trusted = {d.drive_id for d in cluster.drives if d.slot not in slots} & view.live
-        for earlier in view.earlier_maps:  # a new drive has yet to receive its shards
-            self._trusted &= {drive.drive_id for drive in earlier.drives}
+        self._trusted -= view.new_drives
         self._widths: dict[tuple[str, Partition, int], list[int]] = {}
         self._priorities: dict[object, tuple[ShardLocations, int | None]] = {}
         """The last locations and their priority, by partition, drive class and number of shards."""

@@ -8,15 +8,17 @@ import pytest
 from ops.keeper.framework.layout import RangeLayout
 from ops.keeper.framework.roster import ClusterRoster
 from ops.keeper.repair import blob_repair
+from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.ranges import leader, passes, plan, records, small_blobs
 from ops.keeper.repair.repair import RepairCoordination
 from ops.keeper.repair.shard_scan import ShardLocation, locate_blobs
-from placement.cluster_map import DriveState
+from placement.cluster_map import DriveState, MapDrive
 from placement.hashing import Placement
-from placement.ids import BlobId, DriveId, Epoch, Partition
+from placement.ids import BlobId, DriveId, Epoch, Partition, Slot
 from placement.membership.leadership import Leadership
 from storage_node.interface import NodeTooOld, ShardId
 from storage_node.rpc.wire import BATCH_COUNT_MAX
+from tests.support.doubles.memory_node import MemoryDrive
 from tests.support.doubles.repair_cluster import DRIVES, create_filled_cluster
 
 MANY = [DriveId(bytes([n]) * 16) for n in range(1, 25)]
@@ -177,6 +179,44 @@ async def test_a_restarted_keeper_skips_the_partitions_that_were_done(large_stor
     assert 0 < len(set(listed)) <= 10
     assert set((await tolerances(cluster)).values()) == {2}
     assert not await records.has_open_requests(cluster.metastore)
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+async def test_only_a_new_drive_has_its_partitions_listed_after_an_absence(large_store, is_new):
+    """A keeper sees each new drive as absent until it next polls the nodes."""
+    cluster = await create_filled_cluster(objects=200, drives=MANY[:8], partitions=64)
+    await cluster.repair.work()
+    old = cluster.placement.map
+    drives = (*old.drives, MapDrive(Slot(8), MANY[8], "local", "local", "local"))
+    new = dataclasses.replace(old, epoch=Epoch(2), drives=drives, open_epochs=(Epoch(1),))
+    added = cluster.node.drives[MANY[8]] = MemoryDrive(MANY[8])
+    cluster.placement, absent = Placement(new, [old]), {MANY[8] if is_new else MANY[0]}
+    cluster.view = lambda: PlacementView(  # type: ignore[method-assign]
+        cluster.placement,
+        frozenset(MANY[:9]) - absent,
+        earlier_maps=(old,),
+        unreachable=frozenset(absent),
+    )
+    keeper = cluster.new_keeper()
+    await keeper.finish_passes()
+    absent.clear()
+    listed = record_listings(cluster)
+    await keeper.finish_passes()
+    assert bool(listed) == is_new
+    moved_by_leader = set(added.shards)
+    await keeper.work()
+    assert not is_new or moved_by_leader == set(added.shards) != set()
+
+
+async def test_the_next_leader_repeats_a_pass_that_left_a_surplus_copy():
+    """The shard scan does not see such a copy, so it would stay."""
+    cluster = await create_filled_cluster()
+    exists = add_surplus_copy(cluster)
+    cluster.repair.is_deletion_held = True
+    await cluster.repair.finish_passes()
+    assert exists()
+    await cluster.new_keeper().finish_passes()
+    assert not exists()
 
 
 async def test_bytes_left_are_estimated_during_a_rebuild(monkeypatch):
