@@ -191,12 +191,12 @@ async def test_only_a_new_drive_has_its_partitions_listed_after_an_absence(large
     new = dataclasses.replace(old, epoch=Epoch(2), drives=drives, open_epochs=(Epoch(1),))
     added = cluster.node.drives[MANY[8]] = MemoryDrive(MANY[8])
     cluster.placement, absent = Placement(new, [old]), {MANY[8] if is_new else MANY[0]}
-    cluster.view = lambda: PlacementView(  # type: ignore[method-assign]
-        cluster.placement,
-        frozenset(MANY[:9]) - absent,
-        earlier_maps=(old,),
-        unreachable=frozenset(absent),
-    )
+
+    def view():
+        live, unreachable = frozenset(MANY[:9]) - absent, frozenset(absent)
+        return PlacementView(cluster.placement, live, earlier_maps=(old,), unreachable=unreachable)
+
+    cluster.view = view  # type: ignore[method-assign]
     keeper = cluster.new_keeper()
     await keeper.finish_passes()
     absent.clear()
