@@ -7,10 +7,12 @@ import pytest
 from tests.functional.bucket_history.generator.bucket import Bucket
 from tests.functional.bucket_history.generator.run import PORTABLE_STEPS, run_steps
 from tests.functional.bucket_history.generator.stores import history_cluster
+from tests.functional.sites.test_offsite_copy import problems
 from tests.functional.sites.test_standby import fill
 from tests.support.offsite_copy import catch_up, copy_in_new_store
 from tests.support.site_pair import linked, read_store, site_store
 from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 
 @pytest.mark.faults
@@ -40,8 +42,7 @@ def test_a_cluster_and_one_machine_swap_roles(tmp_path: Path, metadata: str) -> 
             run_steps(Bucket(machine, seed=4), PORTABLE_STEPS[:20], rounds=1)
             assert not sites.catch_up(store)["kept_bucket"]
             sites.assert_equal()
-            codes = {each["code"] for each in store.admin("status")["health"]["problems"]}
-            assert "site_is_standby" in codes
+            eventually(lambda: "site_is_standby" in problems(store), 30)
 
 
 @pytest.mark.faults

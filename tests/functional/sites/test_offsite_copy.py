@@ -73,7 +73,7 @@ def test_everything_is_restored_and_no_secret_leaves_in_plain_text(
     page = copy.s3.get_object(Bucket=copy.bucket, Key="data/page")
     assert (page["Body"].read(), page["ContentType"]) == (b"visible", "text/html")
     assert store.admin("offsite", "compare", "--read-data")["different"] == 0
-    assert "offsite_complete" in problems(store)
+    eventually(lambda: "offsite_complete" in problems(store), 30)
     with copy.restored() as new:
         assert read_store(new) == read_store(store)
         assert rights_of(new, administrator) == "administrator"
