@@ -211,7 +211,11 @@ class MemberRepair:
     async def _remove_member(
         self, member: MemberStatus, compared: Sequence[MemberStatus], reason: str
     ) -> None:
-        current = await self._etcd.member_api.all()
+        # If this machine's member is the leader and its log contradicts what the others have
+        # committed, they follow it but accept no entries. It can then neither commit its removal
+        # nor serve a linearizable read.
+        is_leader = not any(one.leader for one in compared if one is not member)
+        current = compared if is_leader else await self._etcd.member_api.all()
         if any(one.learner for one in current):
             raise OperationFailed(
                 f"etcd member {member.name} must be replaced: {reason}. Waiting for another member to finish joining"
@@ -224,10 +228,8 @@ class MemberRepair:
                 f"replacing etcd member {member.name} from the other members: {reason}. Its old data is kept on its"
                 " machine, in etcd/removed-*"
             )
-        if any(one.leader for one in compared if one is not member):
-            await self._etcd.member_api.remove(member.id)
-        else:
-            # This machine's member is the leader. If its log contradicts what the others have
-            # committed, they follow it but accept no entries, not even the one that removes it.
+        if is_leader:
             print_status("stopping that member first, so that the others elect a leader")
             self._stop_member()
+        else:
+            await self._etcd.member_api.remove(member.id)

@@ -15,6 +15,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock
 
 import pytest
 from cryptography import x509
@@ -44,6 +45,7 @@ from ops.machine.etcd.repair import MemberRepair
 from ops.machine.etcd.runner import _prepare_member_start
 from ops.machine.etcd.space import SpaceMaintenance
 from ops.machine.set_up import create_cluster
+from placement.errors import MetastoreUnavailable
 from placement.membership.records import MachineRecord
 from placement.metastore.etcd import Alarm, AlarmKind, EtcdMember, MemberStatus
 from placement.metastore.etcd.maintenance import KeyValueHash
@@ -237,6 +239,7 @@ def test_a_leader_from_another_history_is_stopped_because_it_cannot_commit_its_r
     settings = MachineSettings(name="m1", address="m1", drives=[], etcd_program=program)
     members = [member(1, **own), member(2), member(3)]
     etcd: Any = FakeEtcd(members, {"m1": BAD})
+    etcd.all = AsyncMock(side_effect=MetastoreUnavailable("this leader serves no read either"))
     repair = MemberRepair(directory, settings, etcd, clock, etcd.stop)
     for _ in range(4):
         asyncio.run(repair.check(members))
