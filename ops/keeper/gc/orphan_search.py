@@ -134,6 +134,8 @@ class OrphanSearch:
         by_group: dict[bytes, list[BlobEnvelopes]] = {}
         for orphan in orphans:
             by_group.setdefault(orphan.shards[0].envelope.group, []).append(orphan)
+        if not by_group or await self._is_deletion_held():
+            return deleted
 
         async def delete_group(group: list[BlobEnvelopes]) -> None:
             for orphan in group:  # concurrent claims of one group would conflict
@@ -145,6 +147,15 @@ class OrphanSearch:
 
         await self._map_concurrently(delete_group, by_group.values())
         return deleted
+
+    async def _is_deletion_held(self) -> bool:
+        """Return whether deletion is on hold. Call this after listing the shards to delete.
+
+        A node with newer data than the metadata sets the hold before it registers, so the check
+        before a step does not cover the shards of a node that returns during the step.
+        """
+        (hold,) = await self._metastore.get_many([keys.METADATA_REBUILT])
+        return hold is not None
 
     async def _map_concurrently(
         self, query: Callable[[_Item], Awaitable[_Result]], items: Iterable[_Item]

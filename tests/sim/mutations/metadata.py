@@ -35,6 +35,7 @@ from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.retry import Transactions, TxnOutcome
 from ops.keeper.framework.steps import JobSteps
 from ops.keeper.gc.orphan_candidates import OrphanPrefilter
+from ops.keeper.gc.orphan_search import OrphanSearch
 from ops.keeper.gc.write_windows import WriteWindowTracker
 from ops.store.rollback_detector import RollbackStamps
 from placement.errors import OutcomeUnknown
@@ -267,6 +268,7 @@ def first_commits_ignore_claims(world: World) -> None:
 def restored_metadata_needs_no_confirmation(world: World) -> None:
     """Delete blobs that restored metadata does not refer to, without waiting for confirmation."""
     JobSteps._may_delete = lambda self: asyncio.sleep(0, True)
+    OrphanSearch._is_deletion_held = lambda self: asyncio.sleep(0, False)
 
 
 @mutation("nothing is deleted if the metadata is older than metadata seen earlier", "power")

@@ -1,6 +1,7 @@
 """The sweep quarantines orphans and deletes them only when a mistake is ruled out."""
 
 import dataclasses
+from unittest import mock
 
 import msgspec
 import pytest
@@ -117,6 +118,28 @@ async def test_a_blob_whose_record_returns_is_kept_and_gets_a_new_retention_time
     await lose_records(cluster, CODED)
     await pass_after(cluster, sweep, 100)
     assert cluster.bodies() == before
+
+
+@pytest.mark.parametrize("shards", [6, 2])
+async def test_a_hold_that_begins_during_a_step_stops_its_deletions(shards):
+    """A returning node holds deletion and then registers, so a running step can list its shards."""
+    cluster = await create_filled_cluster()
+    settings = encode(StoreSettings(orphan_retention_hours=0))
+    await cluster.metastore.txn(Txn((), (Put(keys.STORE_SETTINGS, settings),)))
+    sweep, reports = start_sweep(cluster), cluster.node.reports
+    await lose_records(cluster, CODED)
+    keep_only(cluster, CODED, shards)
+
+    async def hold_and_report():
+        await cluster.metastore.txn(Txn((), (Put(keys.METADATA_REBUILT, b"held"),)))
+        return await reports()
+
+    with mock.patch.object(cluster.node, "reports", hold_and_report):
+        await sweep.work()
+    assert len(holders(cluster, CODED)) == shards
+    await cluster.metastore.txn(Txn((), (DeleteRange(keys.METADATA_REBUILT),)))
+    await sweep.work()
+    assert not holders(cluster, CODED)
 
 
 async def test_retention_survives_restarts_and_does_not_count_downtime():
