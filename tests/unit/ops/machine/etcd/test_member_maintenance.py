@@ -15,7 +15,6 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
-from unittest.mock import AsyncMock
 
 import pytest
 from cryptography import x509
