@@ -40,7 +40,7 @@ async def move_off_leaving_drives(
     """Copy an orphan's shards from leaving drives to other drives, then delete the originals.
 
     A shard that has nowhere to go is deleted only if the blob stays readable without it. Shards of
-    a blob that is unreadable already cannot be rebuilt, and are deleted.
+    a blob that is unreadable, even if every offline drive holds one more, are deleted.
     """
     leaving = leaving_drives(view)
     ref = blob_ref_from_envelope(orphan.shards[0].envelope)
@@ -64,6 +64,7 @@ async def move_off_leaving_drives(
             continue
         staying.add(index)
         taken.add(drive.drive_id)
-    if len(staying) >= ref.k or len(sources) < ref.k:
+    unseen = len(view.drives_in_use - view.live - taken)
+    if len(staying) >= ref.k or len(sources) + unseen < ref.k:
         for held in departing:
             await held.node.delete([(held.drive, held.shard)])

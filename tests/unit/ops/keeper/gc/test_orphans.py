@@ -308,6 +308,17 @@ def drain_first_drive(cluster, epoch, open_epochs):
     cluster.clock.seconds += EARLY_PASS_GAP_SECONDS
 
 
+async def test_a_drain_keeps_an_orphan_whose_other_shards_are_offline():
+    cluster = await create_filled_cluster()
+    await lose_records(cluster, CODED)
+    drain_first_drive(cluster, 2, ())
+    for drive in DRIVES[3:]:
+        del cluster.node.drives[drive]
+        cluster.live -= {drive}
+    await start_sweep(cluster).work()
+    assert holders(cluster, CODED) == list(DRIVES[:3])
+
+
 async def test_the_end_of_a_drain_triggers_one_pass_for_the_shards_that_are_left():
     cluster = await create_filled_cluster()
     sweep = start_sweep(cluster)
