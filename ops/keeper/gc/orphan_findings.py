@@ -11,7 +11,6 @@ from ops.keeper.gc.orphan_search import NotOrphanReason, OrphanSearch
 from ops.keeper.gc.orphan_shards import ListedBlobs, ListedShard, locate_shards
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes
 from ops.keeper.repair.placement_view import PlacementView
-from placement.cluster_map import DriveState
 from placement.ids import BlobId, DriveId
 from storage_node.interface import NodeInterface
 
@@ -21,6 +20,20 @@ class OrphanSummary(NamedTuple):
 
     size_bytes: int
     drives: tuple[DriveId, ...]
+
+
+class Examination(NamedTuple):
+    """What the nodes and the metadata show about some blobs."""
+
+    located: ListedBlobs
+    verdicts: Mapping[BlobId, BlobEnvelopes | NotOrphanReason]
+    unseen_drives: int
+    """The number of drives that were offline at the start or the end, and may hold more shards."""
+
+    @property
+    def orphans(self) -> list[BlobEnvelopes]:
+        """The shards of the blobs that are orphans."""
+        return [found for found in self.verdicts.values() if isinstance(found, BlobEnvelopes)]
 
 
 class OrphanFindings:
@@ -79,10 +92,14 @@ class OrphanFindings:
             if blob in unused or verdict is not NotOrphanReason.SETTLED:
                 self.quarantined[blob] = _summarize(shards)
 
-    async def confirm(self, blobs: Sequence[BlobId]) -> list[BlobEnvelopes]:
-        """Return the shards of the blobs that are still orphans now."""
-        verdicts = await self._verify_orphans(await locate_shards(self._nodes, blobs))
-        return [found for found in verdicts.values() if isinstance(found, BlobEnvelopes)]
+    async def examine(self, blobs: Sequence[BlobId]) -> Examination:
+        """List the shards of the blobs, and decide which blobs are orphans now."""
+        before = self._view()
+        located = await locate_shards(self._nodes, blobs)
+        verdicts = await self._verify_orphans(located)
+        after = self._view()
+        unseen = (before.drives_in_use - before.live) | (after.drives_in_use - after.live)
+        return Examination(located, verdicts, len(unseen))
 
     async def delete(self, orphans: Sequence[BlobEnvelopes]) -> list[BlobId]:
         """Delete the orphans that no record has started to use, and return their ids."""
@@ -94,10 +111,7 @@ class OrphanFindings:
         """Examine blobs: count the orphans, delete unreadable ones, and remember undecided ones."""
         if not records:
             return
-        unseen = self._count_unlistable_drives()
-        located = await locate_shards(self._nodes, list(records))
-        verdicts = await self._verify_orphans(located)
-        unseen = max(unseen, self._count_unlistable_drives())
+        located, verdicts, unseen = await self.examine(list(records))
         remnants: list[BlobEnvelopes] = []
         for blob, found in verdicts.items():
             record = records[blob]
@@ -134,14 +148,6 @@ class OrphanFindings:
             blob: NotOrphanReason.UNDECIDED if isinstance(found, BlobEnvelopes) else found
             for blob, found in verdicts.items()
         }
-
-    def _count_unlistable_drives(self) -> int:
-        """Return how many drives may hold shards that cannot be listed now."""
-        view = self._view()
-        return sum(
-            drive.state is not DriveState.OUT and drive.drive_id not in view.live
-            for drive in view.placement.map.drives
-        )
 
 
 def _summarize(shards: Sequence[ListedShard]) -> OrphanSummary:

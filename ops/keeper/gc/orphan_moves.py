@@ -35,12 +35,15 @@ def drained_drives(view: PlacementView) -> frozenset[DriveId]:
 
 
 async def move_off_leaving_drives(
-    orphan: BlobEnvelopes, view: PlacementView, nodes: Mapping[str, NodeInterface]
+    orphan: BlobEnvelopes,
+    unseen_drives: int,
+    view: PlacementView,
+    nodes: Mapping[str, NodeInterface],
 ) -> None:
     """Copy an orphan's shards from leaving drives to other drives, then delete the originals.
 
     A shard that has nowhere to go is deleted only if the blob stays readable without it. Shards of
-    a blob that is unreadable, even if every offline drive holds one more, are deleted.
+    a blob that is unreadable, even if each of `unseen_drives` holds one more, are deleted.
     """
     leaving = leaving_drives(view)
     ref = blob_ref_from_envelope(orphan.shards[0].envelope)
@@ -64,7 +67,6 @@ async def move_off_leaving_drives(
             continue
         staying.add(index)
         taken.add(drive.drive_id)
-    unseen = len(view.drives_in_use - view.live - taken)
-    if len(staying) >= ref.k or len(sources) + unseen < ref.k:
+    if len(staying) >= ref.k or len(sources) + unseen_drives < ref.k:
         for held in departing:
             await held.node.delete([(held.drive, held.shard)])

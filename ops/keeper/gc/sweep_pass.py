@@ -332,7 +332,8 @@ class SweepPass:
 
     async def _delete(self, blobs: Sequence[BlobId], *, is_early: bool = False) -> None:
         """Delete the blobs that are still orphans now."""
-        deleted = await self.findings.delete(await self.findings.confirm(blobs))
+        examination = await self.findings.examine(blobs)
+        deleted = await self.findings.delete(examination.orphans)
         for blob in deleted:
             del self.findings.quarantined[blob]
         await unquarantine(self._context.metastore, deleted)
@@ -348,8 +349,11 @@ class SweepPass:
             await self._save()
 
     async def _move_off_leaving_drives(self, blob: BlobId) -> None:
-        for orphan in await self.findings.confirm([blob]):
-            await move_off_leaving_drives(orphan, self._context.view(), self._context.nodes)
+        context, examination = self._context, await self.findings.examine([blob])
+        for orphan in examination.orphans:
+            await move_off_leaving_drives(
+                orphan, examination.unseen_drives, context.view(), context.nodes
+            )
 
     async def _save(self, *, advances_clock: bool = False) -> None:
         """Save the possible orphans first, and then the sweep's position. Raises SweepStateChanged."""

@@ -11,7 +11,7 @@ from gateway.metadata.limit_records import StoreSettings
 from gateway.metadata.records import encode
 from ops.errors import OperationFailed
 from ops.keeper.gc import orphan_rules
-from ops.keeper.gc.orphan_ledger import resume_sweep
+from ops.keeper.gc.orphan_ledger import read_ledger, read_sweep_state, resume_sweep
 from ops.keeper.gc.sweep import EARLY_PASS_GAP_SECONDS, OrphanSweep
 from ops.keeper.gc.sweep_listing import ScanPage
 from ops.keeper.repair.placement_view import PlacementView
@@ -317,6 +317,28 @@ async def test_a_drain_keeps_an_orphan_whose_other_shards_are_offline():
         cluster.live -= {drive}
     await start_sweep(cluster).work()
     assert holders(cluster, CODED) == list(DRIVES[:3])
+
+
+async def test_a_drain_keeps_an_orphan_whose_drives_return_while_it_is_listed(monkeypatch):
+    cluster = await create_filled_cluster()
+    await lose_records(cluster, CODED)
+    drain_first_drive(cluster, 2, ())
+    offline = {drive: cluster.node.drives.pop(drive) for drive in DRIVES[3:]}
+    cluster.live -= set(offline)
+    locate = cluster.node.locate
+
+    async def locate_then_return(blobs):
+        found = await locate(blobs)
+        state, _ = await read_sweep_state(cluster.metastore)
+        if (await read_ledger(cluster.metastore, state)).quarantined:
+            cluster.node.drives.update(offline)
+            cluster.live |= set(offline)
+        return found
+
+    monkeypatch.setattr(cluster.node, "locate", locate_then_return)
+    await start_sweep(cluster).work()
+    assert set(offline) <= cluster.live
+    assert DRIVES[0] in holders(cluster, CODED)
 
 
 async def test_the_end_of_a_drain_triggers_one_pass_for_the_shards_that_are_left():
