@@ -113,8 +113,6 @@ class _RunningScan(msgspec.Struct):
     began: float = 0.0
     node_runs: Mapping[str, bytes] = msgspec.field(default_factory=dict)
     walk_seconds: float = 0.0
-    is_retry: bool = False
-    """Whether the previous scan was incomplete."""
     unreachable_since: float | None = None
     missing_by_slot: Counter[int] = msgspec.field(default_factory=Counter)
     requested_slots: set[int] = msgspec.field(default_factory=set)
@@ -388,7 +386,6 @@ class ShardScan:
         scan = _RunningScan(
             now + SAVE_INTERVAL_SECONDS, moved, _drive_states(view), waiting_since=now
         )
-        scan.is_retry = self._needs_retry
         self.progress.examined, self.progress.expected = 0, self.progress.known or None
         self.damaged_records.begin()
         saved = await load_scan(self._metastore) if self._may_resume else None
@@ -659,8 +656,9 @@ class ShardScan:
         self._writable_at_last_scan = live
         # A move may have made room for another. If nothing moved, scanning again would not help.
         self._moved_some = progress.misplaced > 0 and totals.moved > scan.moved_before
+        is_retry = self._needs_retry
         self._needs_retry = findings.needs_retry or bool(findings.unlisted or progress.misplaced)
-        is_first_failure = self._needs_retry and not scan.is_retry
+        is_first_failure = self._needs_retry and not is_retry
         pause = max(RETRY_SECONDS, 0.0 if is_first_failure else RETRY_FACTOR * scan.walk_seconds)
         self._retry_at = self._clock.monotonic() + pause
         if not progress.due:  # a restart right after `ok` must find the result
