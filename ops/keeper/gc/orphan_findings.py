@@ -9,6 +9,7 @@ from ops.keeper.gc.orphan_ledger import OrphanLedger, SuspectRecord
 from ops.keeper.gc.orphan_rules import OrphanCount, has_too_few_shards_to_recover, was_seen_in_use
 from ops.keeper.gc.orphan_search import NotOrphanReason, OrphanSearch
 from ops.keeper.gc.orphan_shards import ListedBlobs, ListedShard, locate_shards
+from ops.keeper.gc.sweep_listing import read_online_drives
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes
 from ops.keeper.repair.placement_view import PlacementView
 from placement.ids import BlobId, DriveId
@@ -28,7 +29,7 @@ class Examination(NamedTuple):
     located: ListedBlobs
     verdicts: Mapping[BlobId, BlobEnvelopes | NotOrphanReason]
     unseen_drives: int
-    """The number of drives that were offline at the start or the end, and may hold more shards."""
+    """The number of drives that were unreadable at the start or the end, and may hold shards."""
 
     @property
     def orphans(self) -> list[BlobEnvelopes]:
@@ -94,11 +95,12 @@ class OrphanFindings:
 
     async def examine(self, blobs: Sequence[BlobId]) -> Examination:
         """List the shards of the blobs, and decide which blobs are orphans now."""
-        before = self._view()
+        # The nodes are asked, because the keeper's view of the drives lags behind them.
+        before = await read_online_drives(self._nodes)
         located = await locate_shards(self._nodes, blobs)
         verdicts = await self._verify_orphans(located)
-        after = self._view()
-        unseen = (before.drives_in_use - before.live) | (after.drives_in_use - after.live)
+        after = await read_online_drives(self._nodes)
+        unseen = self._view().drives_in_use - (before.readable & after.readable)
         return Examination(located, verdicts, len(unseen))
 
     async def delete(self, orphans: Sequence[BlobEnvelopes]) -> list[BlobId]:

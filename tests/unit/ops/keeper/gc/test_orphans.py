@@ -260,7 +260,8 @@ async def test_a_remnant_is_kept_while_offline_drives_may_hold_the_rest():
     cluster = await create_filled_cluster()
     await lose_records(cluster, CODED)
     keep_only(cluster, CODED, 2)
-    cluster.live -= set([d for d in DRIVES if d not in holders(cluster, CODED)][:2])
+    for drive in [d for d in DRIVES if d not in holders(cluster, CODED)][:2]:
+        del cluster.node.drives[drive]  # The keeper has not heard of it yet.
     await start_sweep(cluster).work()
     assert len(holders(cluster, CODED)) == 2
 
@@ -308,13 +309,26 @@ def drain_first_drive(cluster, epoch, open_epochs):
     cluster.clock.seconds += EARLY_PASS_GAP_SECONDS
 
 
-async def test_a_drain_keeps_an_orphan_whose_other_shards_are_offline():
+async def test_a_drain_does_not_wait_for_a_drive_that_is_only_unwritable():
+    cluster = await create_filled_cluster()
+    await lose_records(cluster, CODED)
+    for drive in DRIVES[3:]:
+        cluster.node.drives[drive].shards.clear()
+    drain_first_drive(cluster, 2, ())
+    cluster.live -= {DRIVES[-1]}
+    await start_sweep(cluster).work()
+    assert holders(cluster, CODED) == list(DRIVES[1:3])
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+async def test_a_drain_keeps_an_orphan_whose_other_shards_are_offline(is_known):
     cluster = await create_filled_cluster()
     await lose_records(cluster, CODED)
     drain_first_drive(cluster, 2, ())
     for drive in DRIVES[3:]:
         del cluster.node.drives[drive]
-        cluster.live -= {drive}
+        if is_known:
+            cluster.live -= {drive}
     await start_sweep(cluster).work()
     assert holders(cluster, CODED) == list(DRIVES[:3])
 
