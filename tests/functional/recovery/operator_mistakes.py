@@ -319,6 +319,11 @@ class CaseRunner:
             state = self.sources[self.chosen]
             is_whole = self.sources[DIR] is state or len(self._drives_at(state)) >= DATA_SHARDS
             assert "Nothing is deleted" in self.store.output
+            # A newer drive of the chosen history proves that there were later writes. If it holds
+            # only some of their log records, the store recovers them from shards.
+            has_newer = any(one is not state and one.follows(state) for one in self._states())
+            if has_newer and "is older than the log on the drives" in self.store.output:
+                return None
             return state if is_whole else None
         if "drive out" in self.steps:
             return None
