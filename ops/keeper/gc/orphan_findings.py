@@ -24,7 +24,7 @@ class OrphanSummary(NamedTuple):
 
 
 class Examination(NamedTuple):
-    """What the nodes and the metadata show about some blobs."""
+    """The listed shards of some blobs, and the verdict on whether each blob is an orphan."""
 
     located: ListedBlobs
     verdicts: Mapping[BlobId, BlobEnvelopes | NotOrphanReason]
