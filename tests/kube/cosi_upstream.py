@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.kube.cluster import Cluster
 from tests.kube.images import Builder, Image
-from tests.kube.programs import CACHE, Unavailable, run
+from tests.kube.programs import CACHE, CommandFailed, Unavailable, run
 
 VERSION = "v0.2.2"
 COMMIT = "f75d47509dae3e4ed0fd18ce0a60474b78e8d29b"
@@ -67,8 +67,12 @@ def remove_finalizers(cluster: Cluster) -> None:
     for item in json.loads(listing)["items"]:
         metadata = item["metadata"]
         if any("objectstorage.k8s.io" in name for name in metadata.get("finalizers", ())):
-            cluster.kubectl(
-                "patch", item["kind"], metadata["name"],
-                f"--namespace={metadata.get('namespace', 'default')}",
-                "--type=merge", '--patch={"metadata": {"finalizers": null}}',
-            )  # fmt: skip
+            namespace = f"--namespace={metadata.get('namespace', 'default')}"
+            patch = '--patch={"metadata": {"finalizers": null}}'
+            try:
+                cluster.kubectl(
+                    "patch", item["kind"], metadata["name"], namespace, "--type=merge", patch
+                )
+            except CommandFailed as error:
+                if "(NotFound)" not in str(error):  # the sidecar may have finished deleting it
+                    raise
