@@ -75,9 +75,33 @@ def pods_on(release: Release, machine: str, *components: str) -> list[Resource]:
     return [pod for pod in release.pods(*components) if pod["spec"].get("nodeName") == machine]
 
 
+def replace_pod(release: Release, pod: Resource) -> None:
+    name = pod["metadata"]["name"]
+    release.kubectl("delete", "pod", name)
+    eventually(lambda: not release.pod(name), WAIT_SECONDS, f"{name} does not stop")
+    release.wait_for_rollout()
+
+
+def separate_gateways(release: Release) -> None:
+    """Delete a gateway while all share one machine, which is the remedy that the manual gives.
+
+    A drain can leave them so, because a machine that has just returned is tainted for a moment.
+    """
+
+    def are_separate() -> bool:
+        pods = release.pods("gateway")
+        if len({pod["spec"]["nodeName"] for pod in pods}) > 1:
+            return True
+        replace_pod(release, pods[0])
+        return False
+
+    eventually(are_separate, WAIT_SECONDS, "all gateways stay on one machine")
+
+
 def require_spread(release: Release) -> None:
     """Require that each machine gets one storage pod and one etcd member, and may stop again."""
     release.wait_for_rollout()
+    separate_gateways(release)
     for component in ("node", "etcd"):
         machines = sorted(pod["spec"]["nodeName"] for pod in release.pods(component))
         assert machines == private_cluster(release).workers(), f"{component} runs on {machines}"
@@ -105,6 +129,24 @@ def drain_each(site: Site) -> None:
         site.observer.wait_for_requests(REQUESTS_WITHOUT_MACHINE)
         cluster.start_node(machine)
         release.kubectl("uncordon", machine)
+    require_spread(release)
+
+
+def gather_gateways(site: Site) -> None:
+    """Move all gateways to one machine, which must not stop until they are separate again."""
+    release = site.release
+    require_spread(release)
+    machine, *others = private_cluster(release).workers()
+    release.kubectl("cordon", *others)
+    for other in others:
+        for pod in pods_on(release, other, "gateway"):
+            replace_pod(release, pod)
+    release.kubectl("uncordon", *others)
+    eventually(
+        lambda: "no gateway" in release.admin_json("ok-to-stop", machine)["reason"],
+        60,
+        f"ok-to-stop does not notice that {machine} has all gateways",
+    )
     require_spread(release)
 
 

@@ -318,6 +318,7 @@ STAGES = {
     ),
     "local-volumes": (
         on_machines("drain-machines", machines.drain_each),
+        on_machines("shared-gateway-machine", machines.gather_gateways),
         on_machines("power-failure", machines.cut_power, is_clean=False),
         on_machines("replace-machine", machines.replace_with_volumes, is_clean=False),
     ),
