@@ -112,6 +112,12 @@ def wait_for_bucket_info(release: Release, access: str, secret: str) -> Any:
     return json.loads(base64.b64decode(encoded))["spec"]
 
 
+def wait_for_field(release: Release, resource: str, jsonpath: str) -> None:
+    release.kubectl(
+        "wait", resource, f"--for=jsonpath={jsonpath}", f"--timeout={WAIT_SECONDS - 10}s"
+    )
+
+
 def delete_and_wait(release: Release, kind: str, name: str) -> None:
     release.kubectl("delete", kind, name, f"--timeout={WAIT_SECONDS - 10}s")
 
@@ -172,7 +178,10 @@ def test_an_existing_bucket_is_shared_and_kept(release: Release) -> None:
     )
     example = documented_example("Bucket").replace(".clay", f".{release.namespace}")
     access = documented_example("BucketAccess").partition("---\n")[2].replace("photos", "archive")
-    release.kubectl("apply", "--filename=-", stdin=f"{example}---\n{access}")
+    bucket, _, claim = example.partition("---\n")
+    release.kubectl("apply", "--filename=-", stdin=bucket)
+    wait_for_field(release, "bucket/archive", "{.status.bucketReady}=true")
+    release.kubectl("apply", "--filename=-", stdin=f"{claim}---\n{access}")
     info = wait_for_bucket_info(release, "archive-app", "archive-keys")
     assert evaluate(release, "s3.list_objects_v2(Bucket=bucket)['KeyCount']", info) == 1
     delete_and_wait(release, "bucketaccess", "archive-app")
@@ -184,6 +193,9 @@ def test_an_existing_bucket_is_shared_and_kept(release: Release) -> None:
 def test_deleting_a_claim_before_its_access_leaves_no_user(release: Release) -> None:
     example = documented_example("BucketAccess").replace("photos", "drafts")
     release.kubectl("apply", "--filename=-", stdin=example)
-    wait_for_bucket_info(release, "drafts-app", "drafts-keys")
+    bucket = wait_for_bucket_info(release, "drafts-app", "drafts-keys")["bucketName"]
+    # The controller adds the finalizer last. A claim without it is deleted without the driver.
+    wait_for_field(release, "bucketclaim/drafts", "{.metadata.finalizers[0]}")
     delete_and_wait(release, "bucketclaim", "drafts")
+    assert evaluate(release, f"s3.list_objects_v2(Bucket='{bucket}')") == "NoSuchBucket"
     assert list_users(release) == []
