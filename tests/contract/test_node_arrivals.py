@@ -5,13 +5,15 @@ from pathlib import Path
 
 import pytest
 
-from placement.ids import BlobId, DriveId
+from ops.keeper.gc.listing_coverage import drives_online_since, mark_readable_drives
+from placement.cluster_map import ClusterMap, MapDrive, Scheme
+from placement.ids import BlobId, DriveId, Epoch, Slot
 from storage_node.index import arrivals
-from storage_node.interface import SHARD_KEY, ShardId
+from storage_node.interface import SHARD_KEY, DriveCondition, ShardId
 from storage_node.node import Node
 from storage_node.rpc.client import NodeClient
 from tests.contract.test_node import served_node, store_file
-from tests.support.storage.nodes import body_of, copies
+from tests.support.storage.nodes import body_of, copies, until
 
 BODY = body_of(b"data")
 
@@ -62,3 +64,21 @@ async def test_a_full_journal_expires_only_the_oldest_marks(
         keys = await put_blobs(client, drives, 5)
         assert (await client.arrivals({drives[0]: oldest.mark}, 100))[0].keys is None
         assert (await client.arrivals({drives[0]: newer.mark}, 100))[0].keys == keys
+
+
+async def test_cursors_reveal_a_drive_that_failed_and_returned(tmp_path):
+    async with served_node(tmp_path, NodeClient) as (client, drives, node):
+        places = tuple(MapDrive(Slot(n), d, "a", "a", "a") for n, d in enumerate(drives))
+        nodes, cluster_map = {"a": client}, ClusterMap(Epoch(1), places, Scheme(2, 1, 1 << 20), 256)
+        cursors = await mark_readable_drives(nodes, cluster_map)
+        await put_blobs(client, drives, 2)
+        assert await drives_online_since(nodes, cursors) == set(drives)
+
+        async def all_are_up():
+            await node.run_maintenance()
+            return all(report.condition is DriveCondition.UP for report in node.reports())
+
+        node._drives[drives[0]].health.fail("its controller was reset")
+        assert await drives_online_since(nodes, cursors) == set(drives[1:])
+        await until(all_are_up)
+        assert await drives_online_since(nodes, cursors) == set(drives[1:])

@@ -5,11 +5,11 @@ from typing import NamedTuple
 
 from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.gc import orphan_rules
+from ops.keeper.gc.listing_coverage import drives_online_since, mark_readable_drives
 from ops.keeper.gc.orphan_ledger import OrphanLedger, SuspectRecord
 from ops.keeper.gc.orphan_rules import OrphanCount, has_too_few_shards_to_recover, was_seen_in_use
 from ops.keeper.gc.orphan_search import NotOrphanReason, OrphanSearch
 from ops.keeper.gc.orphan_shards import ListedBlobs, ListedShard, locate_shards
-from ops.keeper.gc.sweep_listing import read_online_drives
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes
 from ops.keeper.repair.placement_view import PlacementView
 from placement.ids import BlobId, DriveId
@@ -29,7 +29,7 @@ class Examination(NamedTuple):
     located: ListedBlobs
     verdicts: Mapping[BlobId, BlobEnvelopes | NotOrphanReason]
     unseen_drives: int
-    """The number of drives that were unreadable at the start or the end, and may hold shards."""
+    """The number of drives that the listing may have missed, and that may hold shards."""
 
     @property
     def orphans(self) -> list[BlobEnvelopes]:
@@ -95,12 +95,12 @@ class OrphanFindings:
 
     async def examine(self, blobs: Sequence[BlobId]) -> Examination:
         """List the shards of the blobs, and decide which blobs are orphans now."""
-        # The nodes are asked, because the keeper's view of the drives lags behind them.
-        before = await read_online_drives(self._nodes)
-        located = await locate_shards(self._nodes, blobs)
+        nodes = dict(self._nodes)  # A node that leaves for a moment must not be skipped.
+        cursors = await mark_readable_drives(nodes, self._view().placement.map)
+        located = await locate_shards(nodes, blobs)
+        covered = await drives_online_since(nodes, cursors)
         verdicts = await self._verify_orphans(located)
-        after = await read_online_drives(self._nodes)
-        unseen = self._view().drives_in_use - (before.readable & after.readable)
+        unseen = self._view().drives_in_use - covered
         return Examination(located, verdicts, len(unseen))
 
     async def delete(self, orphans: Sequence[BlobEnvelopes]) -> list[BlobId]:

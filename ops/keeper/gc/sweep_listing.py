@@ -34,10 +34,6 @@ class OnlineDrives(msgspec.Struct, frozen=True):
         return sum(report.shards for report in self.reports)
 
     @property
-    def readable(self) -> frozenset[DriveId]:
-        return frozenset(report.drive for report in self.reports if report.condition in READABLE)
-
-    @property
     def low_on_space(self) -> frozenset[DriveId]:
         return frozenset(report.drive for report in self.reports if is_low_on_space(report))
 

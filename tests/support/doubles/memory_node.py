@@ -225,7 +225,11 @@ class MemoryNode:
 
     async def arrivals(self, marks: Mapping[DriveId, bytes], limit: int) -> Sequence[DriveArrivals]:
         self._called("arrivals")
-        return [DriveArrivals(d, *self.drives[d].arrivals.read(marks[d], limit)) for d in marks]
+        return [
+            DriveArrivals(drive_id, *drive.arrivals.read(marks[drive_id], limit))
+            for drive_id, drive in self.drives.items()
+            if drive_id in marks and drive.fails in (None, ShardOutcome.DRIVE_FULL)
+        ]
 
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False

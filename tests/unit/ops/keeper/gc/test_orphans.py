@@ -1,6 +1,7 @@
 """The sweep quarantines orphans and deletes them only when a mistake is ruled out."""
 
 import dataclasses
+import os
 from unittest import mock
 
 import msgspec
@@ -21,7 +22,9 @@ from placement.hashing import Placement
 from placement.ids import BlobId, BucketId
 from placement.metastore.interface import DeleteRange, Put, Txn
 from placement.metastore.pages import iter_keys_with_prefix
+from storage_node.index.arrivals import ArrivalJournal
 from storage_node.interface import DriveCondition
+from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.repair_cluster import DRIVES, Cluster, create_filled_cluster
 
 HOUR = 3600.0
@@ -34,10 +37,10 @@ def no_grace(monkeypatch):
     monkeypatch.setattr("ops.keeper.gc.sweep.GRACE_SECONDS", -1.0)
 
 
-def start_sweep(cluster: Cluster) -> OrphanSweep:
+def start_sweep(cluster: Cluster, **other_nodes: MemoryNode) -> OrphanSweep:
     return OrphanSweep(
         cluster.metastore,
-        {"local": cluster.node},
+        {"local": cluster.node, **other_nodes},
         lambda: PlacementView(cluster.placement, cluster.live),
         cluster.clock,
     )
@@ -263,6 +266,36 @@ async def test_a_remnant_is_kept_while_offline_drives_may_hold_the_rest():
     for drive in [d for d in DRIVES if d not in holders(cluster, CODED)][:2]:
         del cluster.node.drives[drive]  # The keeper has not heard of it yet.
     await start_sweep(cluster).work()
+    assert len(holders(cluster, CODED)) == 2
+
+
+async def test_a_remnant_is_kept_if_drives_were_reopened_while_it_was_listed(monkeypatch):
+    cluster = await create_filled_cluster()
+    await lose_records(cluster, CODED)
+    keep_only(cluster, CODED, 4)
+    flapping, locate = holders(cluster, CODED)[:2], cluster.node.locate
+
+    async def locate_during_a_reset(blobs):
+        closed = {drive: cluster.node.drives.pop(drive) for drive in flapping}
+        found = await locate(blobs)
+        for drive in closed.values():
+            drive.arrivals = ArrivalJournal(os.urandom(8))
+        cluster.node.drives.update(closed)
+        return found
+
+    monkeypatch.setattr(cluster.node, "locate", locate_during_a_reset)
+    await start_sweep(cluster).work()
+    assert len(holders(cluster, CODED)) == 4
+
+
+async def test_a_remnant_is_kept_while_only_old_copies_of_its_other_drives_are_online():
+    cluster = await create_filled_cluster()
+    await lose_records(cluster, CODED)
+    keep_only(cluster, CODED, 4)
+    failed = holders(cluster, CODED)[:2]
+    for drive in failed:
+        del cluster.node.drives[drive]
+    await start_sweep(cluster, clone=MemoryNode(failed)).work()
     assert len(holders(cluster, CODED)) == 2
 
 
