@@ -110,9 +110,11 @@ def main(context: str, node: str, zone: str, pause_image: str) -> None:
     start_program("containerd", "--config=containerd.toml")
     eventually(CONTAINERD_SOCKET.exists, 120, "containerd did not start")
     # The statistics of containers are not used, and collecting them costs CPU time on every node.
+    # The kubelet exits if containerd is still recovering its containers after a power failure.
     start_program(
         "kubelet", kubeconfig, "--config=kubelet.json", f"--node-ip={address}",
         f"--node-labels={ZONE_LABEL}={zone}", "--housekeeping-interval=60s",
+        restart_on_failure=True,
     )  # fmt: skip
     # The zeros leave the machine's connection tracking settings and OOM scores as they are.
     start_program(

@@ -183,9 +183,10 @@ def configure_network(*commands: str, prefix: Sequence[str] = ()) -> None:
     run("ip", "-batch", "-", stdin="".join(f"{line}\n" for line in commands), prefix=prefix)
 
 
-def start_program(*command: str) -> None:
+def start_program(*command: str, restart_on_failure: bool = False) -> None:
+    loop = ("sh", "-c", 'until "$@"; do sleep 1; done', "sh") if restart_on_failure else ()
     with Path("log", Path(command[0]).name).open("a") as log:
-        subprocess.Popen(command, stdout=log, stderr=log)
+        subprocess.Popen([*loop, *command], stdout=log, stderr=log)
 
 
 def reap_children() -> NoReturn:
