@@ -23,6 +23,7 @@ MOMENTARY = (
     "*eta_seconds*",
     "*problems[]*",
     "*findings[]*",
+    "*admin doctor $[].check lost value *",
     "*.last_error_seconds lost number",
 )
 """These fields appear only while a job is running or something is wrong. The schema covers them."""
