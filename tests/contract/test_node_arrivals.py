@@ -6,8 +6,9 @@ from pathlib import Path
 import pytest
 
 from ops.keeper.gc.listing_coverage import drives_online_since, mark_readable_drives
-from placement.cluster_map import ClusterMap, MapDrive, Scheme
+from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import BlobId, DriveId, Epoch, Slot
+from placement.schemes import Scheme
 from storage_node.index import arrivals
 from storage_node.interface import SHARD_KEY, DriveCondition, ShardId
 from storage_node.node import Node

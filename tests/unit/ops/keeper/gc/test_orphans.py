@@ -19,7 +19,7 @@ from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.ranges.records import read_requests
 from placement.cluster_map import DriveState
 from placement.hashing import Placement
-from placement.ids import BlobId, BucketId
+from placement.ids import BlobId, BucketId, DriveId
 from placement.metastore.interface import DeleteRange, Put, Txn
 from placement.metastore.pages import iter_keys_with_prefix
 from storage_node.index.arrivals import ArrivalJournal
@@ -59,7 +59,7 @@ async def pass_after(cluster: Cluster, sweep: OrphanSweep, hours: float) -> None
     await sweep.work()
 
 
-def holders(cluster: Cluster, number: int) -> list[bytes]:
+def holders(cluster: Cluster, number: int) -> list[DriveId]:
     blob = cluster.refs[number].blob
     drives = cluster.node.drives
     return [d for d in drives for shard in drives[d].shards if shard.blob == blob]
