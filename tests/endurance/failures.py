@@ -14,7 +14,9 @@ ADMIN_FAILED = "admin command failed"
 READ_ONLY = "403 SiteIsReadOnly"
 SWITCH = "switch"
 """Takes the place of a machine's name in the period in which the sites swap their roles."""
-_CAUSES_OF_OUTAGES = (CONNECTION_BROKEN, TIMEOUT, RCLONE_FAILED, ADMIN_FAILED, "503 ")
+_UNAVAILABLE = ("503 ", "500 ServiceUnavailable")
+"""A slow copy sends its error in the body of a 200 response, which botocore reports as a 500."""
+_CAUSES_OF_OUTAGES = (CONNECTION_BROKEN, TIMEOUT, RCLONE_FAILED, ADMIN_FAILED, *_UNAVAILABLE)
 _CRASH = re.compile(r"Traceback \(most recent call last\)|Fatal Python error|^panic: ")
 
 

@@ -37,6 +37,12 @@ def test_a_fault_excuses_only_the_errors_of_an_outage() -> None:
         assert not is_excused(FailedRequest(110, 111, "m1", cause), FAULTS), cause
 
 
+def test_a_fault_excuses_an_outage_that_a_slow_copy_reports_in_its_body() -> None:
+    cause = "500 ServiceUnavailable"
+    assert is_excused(FailedRequest(110, 119, "m1", cause), FAULTS)
+    assert not is_excused(FailedRequest(200, 209, "m1", cause), FAULTS)
+
+
 def test_only_a_switch_excuses_a_read_only_site() -> None:
     request = FailedRequest(110, 111, "m2", READ_ONLY)
     assert not is_excused(request, FAULTS)
