@@ -8,8 +8,8 @@
 #
 #   docker build --target minio -t ostraka:minio .
 #
-# Pin the base by digest in your own builds: --build-arg BASE=python:3.13-slim-bookworm@sha256:…
-ARG BASE=python:3.13-slim-bookworm
+# Pin the base by digest in your own builds: --build-arg BASE=python:3.15-slim-trixie@sha256:…
+ARG BASE=python:3.15-slim-trixie
 
 FROM ${BASE} AS build
 WORKDIR /src
@@ -41,7 +41,7 @@ FROM ${BASE} AS runtime
 # The licenses are those that the Python packages declare. /opt/ostraka/LICENSES has their texts.
 LABEL org.opencontainers.image.title="Ostraka" \
       org.opencontainers.image.description="An S3-compatible object store with erasure coding" \
-      org.opencontainers.image.licenses="Apache-2.0 AND 0BSD AND BSD-2-Clause AND BSD-3-Clause AND CC0-1.0 AND ISC AND LGPL-3.0-or-later AND MIT AND MIT-0 AND PSF-2.0 AND Zlib"
+      org.opencontainers.image.licenses="Apache-2.0 AND 0BSD AND BSD-2-Clause AND BSD-3-Clause AND CC0-1.0 AND ISC AND LGPL-3.0-or-later AND MIT AND MIT-0 AND PSF-2.0"
 COPY --from=build /opt/ostraka /opt/ostraka
 COPY --from=build --chown=10001:10001 /opt/data /var/lib/ostraka
 COPY --from=build --chown=10001:10001 /opt/data /data

@@ -1,4 +1,4 @@
-# Every way to run, test and check Ostraka. Needs Python 3.11–3.14 and make; the rest is set up in .venv.
+# Every way to run, test and check Ostraka. Needs Python 3.15 and make; the rest is set up in .venv.
 #
 #   make serve [DIR=./data] [ARGS="--port 9000"]   run a store in the foreground
 #   make cluster [DIR=./cluster] [ARGS="--nodes 6"]  run a whole cluster on loopback
@@ -103,9 +103,9 @@ sim: $(TEST_READY)
 bench: $(TEST_READY)
 	@exec $(BIN)/python -m tests.bench $${ARGS:-}
 
-# The package is built with Debian's Python, which also runs it.
+# The Python that builds the package also runs it.
 deb:
-	@ops/packaging/debian/build.sh "$${DIR:-./dist}"
+	@ops/packaging/debian/build.sh "$${PYTHON:-python3.15}" "$${DIR:-./dist}"
 
 dist: $(RUN_READY)
 	@ops/packaging/wheels/build.sh $(BIN)/python "$${DIR:-./dist}"
@@ -118,29 +118,27 @@ release:
 tools:
 	@exec "$${PYTHON:-python3}" -m tests.tools "$${SET:-all}"
 
-# Run this by hand. uv resolves for all supported Pythons and platforms at once.
+# Run this by hand. It pins the newest allowed versions, for all platforms. Patroni runs on Debian's Python.
 lock: $(BIN)/python
 	@$(PIP_INSTALL) uv
-	options=(--generate-hashes --universal --no-header --no-annotate --no-emit-index-url --python-version 3.11 --quiet)
+	options=(--generate-hashes --universal --no-header --no-annotate --no-emit-index-url --upgrade --quiet)
 	$(BIN)/uv pip compile pyproject.toml --extra build --extra notifications --extra cosi --extra postgres --extra ldap --extra test "$${options[@]}" -o requirements/test.txt
 	$(BIN)/uv pip compile pyproject.toml --extra build --extra notifications --extra cosi --extra postgres --extra ldap "$${options[@]}" -c requirements/test.txt -o requirements/all.txt
 	$(BIN)/uv pip compile pyproject.toml --extra build "$${options[@]}" -c requirements/test.txt -o requirements/run.txt
 	$(BIN)/uv pip compile --group docs "$${options[@]}" -o requirements/docs.txt
-	$(BIN)/uv pip compile <(echo 'patroni[etcd3,psycopg2-binary]') "$${options[@]}" -o tests/tools/patroni.txt
+	$(BIN)/uv pip compile <(echo 'patroni[etcd3,psycopg2-binary]') "$${options[@]}" --python-version 3.11 -o tests/tools/patroni.txt
 
 clean:
 	@rm -rf $(VENV) build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache gateway/s3/*.so
 
-# The system's Python comes first: version managers build theirs without profile-guided optimization,
-# which makes it a quarter to a third slower. PYTHON overrides the choice.
-IS_USABLE := import ensurepip, sqlite3, ssl, sys, venv; sys.exit(not (3, 11) <= sys.version_info < (3, 15))
+IS_USABLE := import ensurepip, sqlite3, ssl, sys, venv; sys.exit(sys.version_info < (3, 15))
 $(BIN)/python:
-	@for python in $${PYTHON:-/usr/bin/python3 python3.14 python3.13 python3.12 python3.11 python3}; do
+	@for python in $${PYTHON:-python3.15 python3}; do
 	    "$$python" -c "$(IS_USABLE)" 2>/dev/null || continue
 	    echo "setting up $(VENV) with $$("$$python" --version) ($$python)"
 	    exec "$$python" -m venv $(VENV)
 	done
-	echo "Ostraka needs Python 3.11 to 3.14 with the venv module; set PYTHON to one" >&2
+	echo "Ostraka needs Python 3.15 with the venv module; set PYTHON to one" >&2
 	exit 1
 
 # Versions and hashes are pinned; the project itself is linked in place, without a second resolver

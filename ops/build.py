@@ -94,7 +94,8 @@ class _PinnedSourceFinder:
     def find_spec(self, name: str, path: object, target: object = None) -> ModuleSpec | None:
         if (loader := self._sources.get(name)) is None:
             return None
-        return spec_from_file_location(name, loader.path, loader=loader)
+        # The type stubs still require `load_module`, which Python 3.15 has removed.
+        return spec_from_file_location(name, loader.path, loader=loader)  # type: ignore[arg-type]
 
 
 @cache

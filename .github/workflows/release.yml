@@ -41,8 +41,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
-      - run: make dist PYTHON=python3.11
+          python-version: "3.15"
+      - run: make dist
+        env:
+          CC: gcc-14 # the runner's default compiler does not know C23
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}

@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       # The tests mount loop devices, create network namespaces and leave orphans for init to reap.
       options: --privileged --init --volume /dev:/dev
     steps:

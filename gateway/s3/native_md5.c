@@ -7,10 +7,8 @@
  * The module is optional. native_md5.pyi describes its interface.
  */
 
-#define Py_LIMITED_API 0x030b0000
+#define Py_LIMITED_API 0x030f0000
 #include <Python.h>
-
-#include <stdbool.h>
 
 #include "native_md5_kernels.h"
 
@@ -120,11 +118,11 @@ static void hash_buffer(Hasher *self, const Py_buffer *buffer, const Py_ssize_t 
 
 static PyObject *hasher_new(PyTypeObject *type, PyObject *args, PyObject *keywords)
 {
-    static char *names[] = {"sha256", NULL};
+    static char *names[] = {"sha256", nullptr};
     int has_sha256;
 
     if (!PyArg_ParseTupleAndKeywords(args, keywords, "p", names, &has_sha256))
-        return NULL;
+        return nullptr;
     if (has_sha256 && !sha256_blocks)
         return PyErr_Format(PyExc_ValueError, "this CPU has no SHA extensions");
     Hasher *self = (Hasher *)PyType_GenericAlloc(type, 0);
@@ -164,13 +162,13 @@ static bool parse_chunk_ends(PyObject *offsets, Py_ssize_t count, Py_ssize_t siz
 static PyObject *hasher_update(Hasher *self, PyObject *args)
 {
     Py_buffer buffer;
-    PyObject *offsets = NULL;
+    PyObject *offsets = nullptr;
 
     if (!PyArg_ParseTuple(args, "y*|O!", &buffer, &PyTuple_Type, &offsets))
-        return NULL;
+        return nullptr;
     const Py_ssize_t count = offsets ? PyTuple_Size(offsets) : 0;
     Py_ssize_t *ends = PyMem_Calloc(count + 1, sizeof *ends);
-    PyObject *digests = ends ? PyBytes_FromStringAndSize(NULL, count * SHA256_BYTES)
+    PyObject *digests = ends ? PyBytes_FromStringAndSize(nullptr, count * SHA256_BYTES)
                              : PyErr_NoMemory();
 
     if (digests && parse_chunk_ends(offsets, count, buffer.len, ends)
@@ -178,7 +176,7 @@ static PyObject *hasher_update(Hasher *self, PyObject *args)
         char *target = PyBytes_AsString(digests);
 
         self->is_updating = true;
-        PyThreadState *thread = buffer.len >= RELEASE_GIL_BYTES_MIN ? PyEval_SaveThread() : NULL;
+        PyThreadState *thread = buffer.len >= RELEASE_GIL_BYTES_MIN ? PyEval_SaveThread() : nullptr;
         hash_buffer(self, &buffer, ends, target);
         if (thread)
             PyEval_RestoreThread(thread);
@@ -196,7 +194,7 @@ static PyObject *hasher_digest(Hasher *self, PyObject *Py_UNUSED(args))
     char digest[MD5_BYTES];
 
     if (!require_usable(self, false))
-        return NULL;
+        return nullptr;
     write_md5_digest(self->md5, digest);
     return PyBytes_FromStringAndSize(digest, sizeof digest);
 }
@@ -206,15 +204,15 @@ static PyObject *hasher_sha256_digest(Hasher *self, PyObject *Py_UNUSED(args))
     char digest[SHA256_BYTES];
 
     if (!require_usable(self, true))
-        return NULL;
+        return nullptr;
     write_sha256_digest(self->sha256, digest);
     return PyBytes_FromStringAndSize(digest, sizeof digest);
 }
 
 static PyMethodDef hasher_methods[] = {
-    {"update", (PyCFunction)hasher_update, METH_VARARGS, NULL},
-    {"digest", (PyCFunction)hasher_digest, METH_NOARGS, NULL},
-    {"sha256_digest", (PyCFunction)hasher_sha256_digest, METH_NOARGS, NULL},
+    {"update", (PyCFunction)hasher_update, METH_VARARGS, nullptr},
+    {"digest", (PyCFunction)hasher_digest, METH_NOARGS, nullptr},
+    {"sha256_digest", (PyCFunction)hasher_sha256_digest, METH_NOARGS, nullptr},
     {0},
 };
 static PyType_Slot hasher_slots[] = {
@@ -238,7 +236,7 @@ PyMODINIT_FUNC PyInit_native_md5(void)
 {
     select_sha256_kernels();
     PyObject *module = PyModule_Create(&module_definition);
-    PyTypeObject *hasher_type = module ? (PyTypeObject *)PyType_FromSpec(&hasher_spec) : NULL;
+    PyTypeObject *hasher_type = module ? (PyTypeObject *)PyType_FromSpec(&hasher_spec) : nullptr;
     if (!hasher_type || PyModule_AddType(module, hasher_type)
         || PyModule_AddObjectRef(module, "HAS_SHA256", sha256_blocks ? Py_True : Py_False))
         Py_CLEAR(module);

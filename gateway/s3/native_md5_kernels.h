@@ -109,14 +109,14 @@ static const Hash SHA256_START = {
               0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19},
 };
 
-/* These stay NULL if the CPU has no SHA extensions. */
+/* These stay nullptr if the CPU has no SHA extensions. */
 static Kernel *sha256_blocks;
 static void (*both_blocks)(uint32_t *md5, uint32_t *sha256, const uint8_t *data, size_t blocks);
 
 #ifdef __x86_64__
 #define WITH_SHA __attribute__((target("sha,sse4.1,bmi")))
 
-static const uint32_t SHA256_CONSTANTS[64] __attribute__((aligned(16))) = {
+alignas(16) static const uint32_t SHA256_CONSTANTS[64] = {
     0x428a2f98, 0x71374491, 0xb5c0fbcf, 0xe9b5dba5, 0x3956c25b, 0x59f111f1, 0x923f82a4, 0xab1c5ed5,
     0xd807aa98, 0x12835b01, 0x243185be, 0x550c7dc3, 0x72be5d74, 0x80deb1fe, 0x9bdc06a7, 0xc19bf174,
     0xe49b69c1, 0xefbe4786, 0x0fc19dc6, 0x240ca1cc, 0x2de92c6f, 0x4a7484aa, 0x5cb0a9dc, 0x76f988da,

@@ -113,6 +113,20 @@ ssize_t pwritev64v2(int fd, const struct iovec *parts, int count, off64_t offset
     return written;
 }
 
+/* Python calls these if it was built against an old C library, as conda-forge's is. */
+
+ssize_t preadv64(int fd, const struct iovec *parts, int count, off64_t offset) {
+    return preadv64v2(fd, parts, count, offset, 0);
+}
+
+ssize_t preadv2(int fd, const struct iovec *parts, int count, off_t offset, int flags) {
+    return preadv64v2(fd, parts, count, offset, flags);
+}
+
+ssize_t pwritev64(int fd, const struct iovec *parts, int count, off64_t offset) {
+    return pwritev64v2(fd, parts, count, offset, 0);
+}
+
 ssize_t pwrite64(int fd, const void *data, size_t size, off64_t offset) {
     return pwritev64v2(fd, &(struct iovec){(void *)data, size}, 1, offset, 0);
 }

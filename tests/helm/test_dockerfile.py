@@ -115,7 +115,7 @@ def image() -> Iterator[Path]:
     folder.chmod(0o755)
     python = folder / "python"
     python.mkdir()
-    (python / "python").symlink_to(interpreter())
+    (python / "python").symlink_to(sys.executable)
     build(folder)
     yield folder
     shutil.rmtree(folder)
@@ -155,16 +155,6 @@ def build(folder: Path) -> None:
         else:
             assert step.name in ("FROM", "WORKDIR", "ENV"), step
     shutil.rmtree(work)
-
-
-def interpreter() -> str:
-    """Return a supported interpreter that every user may run, or else the current one."""
-    for path in (sys.executable, "/usr/bin/python3"):
-        wanted = "import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))"
-        usable = subprocess.run([path, "-c", wanted], capture_output=True, check=False)
-        if usable.returncode == 0 and open_to_all(path):
-            return path
-    return sys.executable
 
 
 def open_to_all(path: str) -> bool:

@@ -1,8 +1,9 @@
 """Builds the container images of the Kubernetes tests, and caches them as archives.
 
 An Ostraka image is tagged with a hash of its sources, so an unchanged tree is not built again. With
-buildah nothing is pulled from a registry: the base image comes from debootstrap, and the images of
-etcd and Prometheus from programs on this machine. The image of PostgreSQL has Debian's package.
+buildah nothing is pulled from a registry: the base image comes from debootstrap, its Python from
+conda-forge, and the images of etcd and Prometheus from programs on this machine. The image of
+PostgreSQL has Debian's package.
 """
 
 import hashlib
@@ -35,8 +36,13 @@ BUILD = CACHE / "build"
 BUILD_SECONDS_MAX = 3600
 OSTRAKA_IMAGES_KEPT = 5
 DEBIAN_SUITE = "trixie"
-"""This suite has Python 3.13, like the Dockerfile's default base."""
-BASE_PACKAGES = "python3,python3-venv,python-is-python3,libpython3-dev,ca-certificates,netbase"
+BASE_PACKAGES = "ca-certificates,netbase"
+PYTHON_DOCKERFILE = """
+ARG BASE
+FROM ${BASE}
+COPY python /opt/python
+RUN ln -s /opt/python/bin/python /opt/python/bin/python3 /usr/local/bin/
+"""
 """Like the default base, the image has Python's headers but no compiler."""
 PAUSE_SOURCE = """
 #include <signal.h>
@@ -77,8 +83,15 @@ class Image:
         return ARCHIVES / f"{self.repository.removeprefix('localhost/')}-{self.tag}.tar"
 
 
-BASE = Image("localhost/python", DEBIAN_SUITE)
+BASE = Image("localhost/debian", DEBIAN_SUITE)
+PYTHON_REPOSITORY = "localhost/python"
 PAUSE = Image("localhost/pause", "1")
+
+
+def choose_base(dockerfile: str) -> Image:
+    """Return the local image that replaces a Dockerfile's base, with the same version of Python."""
+    python = re.search(r"^ARG BASE=python:(\d+\.\d+)", dockerfile, re.MULTILINE)
+    return Image(PYTHON_REPOSITORY, python[1]) if python else BASE
 
 
 def release_source(commit: str) -> Path:
@@ -191,6 +204,7 @@ class OfflineBuilder(Builder):
 
     def ostraka(self, source: Path) -> Image:
         self._build_base()
+        self._build_python(choose_base((source / "Dockerfile").read_text()))
         return super().ostraka(source)
 
     def etcd(self) -> Image:
@@ -239,7 +253,21 @@ class OfflineBuilder(Builder):
             )
             self._build(BASE, context)
 
+    def _build_python(self, image: Image) -> None:
+        if image.archive.exists():
+            return
+        with self._build_context(image) as context:
+            run(
+                "micromamba", "create", "--yes", "--quiet", "--always-copy",
+                "--prefix", context / "python", "--relocate-prefix", "/opt/python",
+                "--override-channels", "--channel", "conda-forge", f"python={image.tag}",
+                timeout_seconds=BUILD_SECONDS_MAX,
+            )  # fmt: skip
+            (context / "Dockerfile").write_text(PYTHON_DOCKERFILE)
+            self._build(image, context)
+
     def _build(self, image: Image, context: Path) -> None:
+        base = choose_base((context / "Dockerfile").read_text())
         # pip trusts the same certificate authorities as this machine, for the sake of mirrors.
         authorities = ssl.get_default_verify_paths().cafile or "/etc/ssl/certs/ca-certificates.crt"
         (CACHE / "pip.conf").write_text("[global]\ncert = /etc/pip-ca.crt\ntimeout = 180\n")
@@ -248,7 +276,7 @@ class OfflineBuilder(Builder):
         self._buildah("rm", "--all")
         self._buildah(
             "build", "--layers", "--pull-never", "--isolation=chroot", "--format=docker",
-            f"--build-arg=BASE={BASE}", f"--tag={image}",
+            f"--build-arg=BASE={base}", f"--tag={image}",
             # buildah's default limits can exceed the hard limits of this process.
             f"--ulimit=nofile={open_files}:{open_files}", "--ulimit=nproc=4096:4096",
             f"--volume={authorities}:/etc/pip-ca.crt:ro",
@@ -257,7 +285,7 @@ class OfflineBuilder(Builder):
         )  # fmt: skip
         self._buildah("push", str(image), f"docker-archive:{context / 'image.tar'}:{image}")
         (context / "image.tar").rename(image.archive)
-        if image != BASE:
+        if image != BASE and image.repository != PYTHON_REPOSITORY:
             self._buildah("rmi", str(image))  # The layers of the build stage stay cached.
 
     def _buildah(self, *arguments: str) -> str:

@@ -152,6 +152,7 @@ class _SlowSystemCalls:
         for name in ("open", "close", "pread", "preadv", "pwrite", "pwritev", "fsync"):
             setattr(os, name, getattr(self, name))
         vars(os)["fdatasync"] = self.fsync
+        vars(os).setdefault("RWF_NOWAIT", 8)  # else such reads would bypass `os`, and the model
 
     def open(self, path: Any, flags: int, *args: Any, **kwargs: Any) -> int:
         name = f"{os.fsdecode(path)}/"
@@ -162,9 +163,9 @@ class _SlowSystemCalls:
                 is_direct = bool(flags & os.O_DIRECT)
                 self._files[fd] = _OpenFile(drive, name, holds_shards(name), is_direct)
                 return fd
-        fd = self._os.open(path, flags, *args, **kwargs)
-        self._files.pop(fd, None)
-        return fd
+        other: int = self._os.open(path, flags, *args, **kwargs)
+        self._files.pop(other, None)
+        return other
 
     def close(self, fd: int) -> None:
         self._files.pop(fd, None)
@@ -180,7 +181,7 @@ class _SlowSystemCalls:
         file = self._uncached_file(fd)
         if file and flags:  # RWF_NOWAIT
             raise BlockingIOError
-        length: int = self._os.preadv(fd, buffers, offset, flags)
+        length: int = self._os.preadv(fd, buffers, offset)
         if file and length:
             time.sleep(self._request(file, HardDisk.read, offset, length))
         return length

@@ -5,11 +5,14 @@ runs:
   steps:
     - shell: bash
       run: |
-        apt-get update -qq
-        apt-get install -qq -y --no-install-recommends python3 python3-venv
         # The runner's user owns the checkout, and the tests run as root.
         git config --system --add safe.directory '*'
     - uses: mamba-org/setup-micromamba@v2
       with:
         micromamba-binary-path: /usr/local/bin/micromamba
         init-shell: none
+    - shell: bash
+      run: |
+        micromamba create --yes --quiet --prefix /opt/toolchain --override-channels --channel conda-forge \
+          python=3.15 gcc=16 openjdk=25 maven
+        echo /opt/toolchain/bin >>"$GITHUB_PATH"

@@ -1,18 +1,24 @@
 #!/usr/bin/env bash
-# Usage: build.sh DIR
-# Builds a Debian package for this machine's Python and architecture. Needs python3-venv and dpkg-deb.
-# With gcc and python3-dev, the package also contains the optional hashing module.
+# Usage: build.sh PYTHON DIR
+# Builds a Debian package for this architecture. It runs on PYTHON, which it does not contain. Needs dpkg-deb.
+# With a C23 compiler and Python's headers, the package also contains the optional hashing module.
 # The package installs into /opt/ostraka, with the versions in requirements/all.txt. It includes the
 # message broker and LDAP clients, because it has no pip with which to add them later.
 set -euo pipefail
+python=$("$1" -c 'import os, sys; print(os.path.realpath(sys.executable))')
+case $python in
+    /home/* | /root/* | /run/user/*) # the units hide these directories
+        echo "The services cannot run $python. Set PYTHON to a Python 3.15 outside home directories." >&2
+        exit 1 ;;
+esac
+out=$(realpath -m "$2")
 cd "$(dirname "$0")/../../.."
-out=$(realpath -m "${1:-dist}")
 mkdir -p "$out"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 tree=$work/tree
 home=$tree/opt/ostraka
-/usr/bin/python3 -m venv "$home"
+"$python" -m venv "$home"
 pip=("$home/bin/python" -m pip install --quiet --disable-pip-version-check --no-input --no-compile)
 "${pip[@]}" --require-hashes -r requirements/all.txt
 # setuptools would package whatever an earlier build has left in ./build, such as deleted modules.
@@ -29,7 +35,7 @@ done
 grep -rlIF "$home" "$home" | xargs -r sed -i "s#$home#/opt/ostraka#g"
 find "$home" -name __pycache__ -prune -exec rm -rf {} +
 # The services' user cannot write bytecode, and bytecode that root wrote would outlast the package.
-/usr/bin/python3 -m compileall -q -j 0 --invalidation-mode checked-hash -s "$tree" -p / "$home/lib"
+"$python" -m compileall -q -j 0 --invalidation-mode checked-hash -s "$tree" -p / "$home/lib"
 mkdir -p "$tree/usr/bin"
 ln -s /opt/ostraka/bin/ostraka "$tree/usr/bin/ostraka"
 install -D -m 0644 -t "$tree/lib/systemd/system" ops/docs/systemd/ostraka*
@@ -40,7 +46,8 @@ install -D -m 0755 -t "$tree/usr/lib/ostraka" ops/packaging/debian/control-servi
 
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)
 architecture=$(dpkg --print-architecture)
-read -r this next < <(/usr/bin/python3 -c 'import sys; a, b = sys.version_info[:2]; print(f"{a}.{b} {a}.{b + 1}")')
+# A Python from a package must be there before preinst checks it.
+python_package=$(dpkg-query --search "$python" 2>/dev/null | sed -E 's/(-minimal)?:.*//') || python_package=
 mkdir "$tree/DEBIAN"
 cat > "$tree/DEBIAN/control" <<END
 Package: ostraka
@@ -49,11 +56,13 @@ Architecture: $architecture
 Maintainer: Ostraka <ostraka@localhost>
 Section: net
 Priority: optional
-Depends: python3 (>= $this), python3 (<< $next), passwd
+Depends: passwd${python_package:+
+Pre-Depends: $python_package}
 Installed-Size: $(du -sk "$tree" | cut -f1)
 Description: S3-compatible object store with erasure coding
  Runs as one command on one machine, or as a cluster over etcd.
 END
+sed "s#@PYTHON@#$python#" ops/packaging/debian/preinst | install -m 0755 /dev/stdin "$tree/DEBIAN/preinst"
 install -m 0755 -t "$tree/DEBIAN" ops/packaging/debian/postinst ops/packaging/debian/prerm ops/packaging/debian/postrm
 chmod -R u=rwX,go=rX "$tree"
 dpkg-deb --root-owner-group -Zxz -z1 --build "$tree" "$out/ostraka_${version}_$architecture.deb"

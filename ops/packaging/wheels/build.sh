@@ -42,8 +42,8 @@ git ls-files -z --cached --others --exclude-standard -- . ':!tests' |
 build_sdist "$work/source"
 # Python's own linker command can embed the path of its installation.
 LDSHARED="${CC:-cc} -shared" build_wheel --config-settings \
-    "--build-option=--py-limited-api=cp311 --plat-name=manylinux_2_${glibc_minor}_$(uname -m)"
-module=$(echo "$work"/unpacked/build/lib.*/gateway/s3/native_md5.abi3.so)
+    "--build-option=--py-limited-api=cp315 --plat-name=manylinux_2_${glibc_minor}_$(uname -m)"
+module=$(echo "$work"/unpacked/build/lib.*/gateway/s3/native_md5.abi3*.so)
 [ -f "$module" ] || fail "The native module was not built. Install a C compiler and Python's headers."
 # The platform tag promises that the module needs only the C library, and no newer one than it names.
 too_new=$(objdump -p "$module" | awk -v minor="$glibc_minor" '

@@ -6,6 +6,8 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -29,10 +31,6 @@ FILES = (
     f"{HOME}/share/ostraka/ops/docs/health.md",
     f"{HOME}/share/ostraka/helm/ostraka/Chart.yaml",
 )
-PRINT_BUILD_TAG = """
-import sys, sysconfig
-print(f"{sysconfig.get_platform()}-{sys.implementation.cache_tag}")
-"""
 IMPORT_CLIENTS = """
 import asyncpg, gateway.ldap.connection
 from ops.keeper.notifications.brokers.clients import import_broker_client
@@ -42,10 +40,7 @@ for system in ('kafka', 'nats', 'amqp', 'redis', 'mqtt'): import_broker_client(s
 pytestmark = [
     pytest.mark.soak,
     pytest.mark.timeout(900),
-    pytest.mark.skipif(
-        shutil.which("dpkg-deb") is None or not Path("/usr/bin/python3").exists(),
-        reason="needs Debian",
-    ),
+    pytest.mark.skipif(shutil.which("dpkg-deb") is None, reason="needs Debian"),
     pytest.mark.skipif(not namespaces.are_possible(), reason="needs root and iproute2"),
 ]
 
@@ -55,11 +50,11 @@ def package(tmp_path_factory):
     """Build the package in a clone that has the leftovers of an earlier build."""
     folder = tmp_path_factory.mktemp("deb")
     clone = copy_checkout(folder / "clone")
-    tag = subprocess.check_output(["/usr/bin/python3", "-c", PRINT_BUILD_TAG], text=True).strip()
+    tag = f"{sysconfig.get_platform()}-{sys.implementation.cache_tag}"
     leftover = clone / f"build/lib.{tag}/ops/deleted_module.py"
     leftover.parent.mkdir(parents=True)
     leftover.touch()
-    subprocess.run([clone / "ops/packaging/debian/build.sh", folder], check=True)
+    subprocess.run([clone / "ops/packaging/debian/build.sh", sys.executable, folder], check=True)
     shutil.rmtree(clone)
     (file,) = folder.glob("ostraka_*.deb")
     return file
@@ -121,3 +116,21 @@ def test_the_installed_package_serves_and_its_removal_keeps_only_the_data(packag
         assert [name for name in (HOME, *FILES) if os.path.lexists(machine.path(name))] == []
         machine.run("ls", service.directory / "cluster.key", "/var/lib/ostraka")
         machine.run("id", "ostraka")
+
+
+def test_an_upgrade_is_refused_if_the_services_cannot_run_its_python(package, tmp_path):
+    python = os.path.realpath(sys.executable)
+    with private_machine(tmp_path) as machine:
+        machine.run("dpkg", "--install", package)
+        installed = machine.run("stat", "--format=%i", HOME / "bin/ostraka")
+        only_for_root = shutil.copy(python, tmp_path / "python")
+        os.chmod(only_for_root, 0o700)
+        machine.run("mount", "--bind", only_for_root, python)
+
+        command = [*machine.launcher, "dpkg", "--install", str(package)]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+
+        assert done.returncode != 0
+        assert f"needs {python}" in done.stderr
+        assert machine.run("stat", "--format=%i", HOME / "bin/ostraka") == installed
+        assert "install ok installed" in machine.run("dpkg", "--status", "ostraka")

@@ -1,7 +1,7 @@
 """Each way to install Ostraka gives a store that serves objects and the console.
 
-The ways are each file of `make dist`, a git URL, and a clone on conda-forge's newest Python. These
-tests need a package index.
+The ways are each file of `make dist`, a git URL, and a clone on conda-forge's Python. These tests
+need a package index.
 """
 
 import functools
@@ -10,6 +10,7 @@ import os
 import shutil
 import subprocess
 import sys
+import sysconfig
 import zipfile
 from pathlib import Path
 
@@ -25,7 +26,7 @@ from tests.support.compiled_sources import PACKAGES
 from tests.support.releases import LAST_RELEASE, RELEASE_0_2, extract_release
 from tests.support.skips import require_tool
 from tests.support.store_process import StoreProcess
-from tests.tools.recipes import CONDA_PYTHON
+from tests.tools.recipes import CONDA_PYTHON, DEBIAN_PYTHON
 
 ROOT = Path(__file__).parents[3]
 
@@ -73,8 +74,9 @@ def test_a_clone_serves_on_conda_forges_python_without_a_compiler(tmp_path):
 
 @pytest.mark.parametrize("commit", [RELEASE_0_2, LAST_RELEASE])
 def test_an_upgrade_from_the_same_clone_leaves_no_module_of_the_old_release(tmp_path, commit):
+    """Replace the environment, as the upgrade guide says for a new version of Python."""
     clone = extract_release(commit, tmp_path / "clone")
-    programs = install(sys.executable, tmp_path / "env", clone)
+    programs = install(DEBIAN_PYTHON, tmp_path / "env", clone)
     launcher = (*WITHOUT_VARIABLES, f"--chdir={tmp_path}")
     store = StoreProcess(tmp_path / "store", launcher=launcher, program=programs / "ostraka")
     body = os.urandom(1 << 20)
@@ -82,8 +84,12 @@ def test_an_upgrade_from_the_same_clone_leaves_no_module_of_the_old_release(tmp_
         store.start(timeout_seconds=300).client().create_bucket(Bucket="old")
         store.client().put_object(Bucket="old", Key="a", Body=body)
         assert store.stop() == 0
+        # An earlier build with the same Python would have left its modules here.
+        built = clone / f"build/lib.{sysconfig.get_platform()}-{sys.implementation.cache_tag}"
+        built.mkdir(parents=True)
         for package in PACKAGES:
-            shutil.rmtree(clone / package)
+            (clone / package).rename(built / package)
+        (tmp_path / "env").rename(tmp_path / "earlier-env")
         install(sys.executable, tmp_path / "env", copy_checkout(clone))
         (installed,) = tmp_path.glob("env/lib/*/site-packages")
         modules = [path for name in PACKAGES for path in installed.glob(f"{name}/**/*.py")]
@@ -126,7 +132,7 @@ def install_once(tmp_path_factory):
 
 @pytest.mark.parametrize(
     ("pattern", "is_native"),
-    [("*-cp311-abi3-manylinux_*.whl", True), ("*-py3-none-any.whl", False), ("*.tar.gz", True)],
+    [("*-cp315-abi3-manylinux_*.whl", True), ("*-py3-none-any.whl", False), ("*.tar.gz", True)],
 )
 def test_each_distribution_serves(dist, install_once, pattern, is_native):
     (file,) = dist.glob(f"ostraka-{pattern}")

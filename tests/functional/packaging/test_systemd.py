@@ -56,7 +56,7 @@ class Client:
             finally:
                 connection.close()
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Client:
         self._thread.start()
         return self
 
