@@ -109,7 +109,7 @@ def parse_unverified_token(text: str) -> WebToken:
         raise TokenInvalid(f"The token is longer than {TOKEN_LENGTH_MAX} characters.")
     try:
         decoded = jwt.decode_complete(text, options={"verify_signature": False})
-    except (jwt.PyJWTError, ValueError, RecursionError):
+    except jwt.PyJWTError, ValueError, RecursionError:
         raise TokenInvalid("The token is not a signed JSON Web Token.") from None
     header = decoded["header"]
     if "crit" in header:
@@ -123,7 +123,7 @@ def parse_jwk_set(document: bytes) -> tuple[ProviderKey, ...]:
     """Parse a JWK set, skipping unsupported keys. Raise TokenInvalid if the set is malformed."""
     try:
         entries = json.loads(document)["keys"]
-    except (ValueError, RecursionError, KeyError, TypeError):
+    except ValueError, RecursionError, KeyError, TypeError:
         entries = None
     if not isinstance(entries, list):
         raise TokenInvalid("The provider's key set is malformed.")
@@ -139,7 +139,7 @@ def _parse_key(jwk: dict[str, Any]) -> ProviderKey | None:
         return None
     try:
         key = jwt.PyJWK({name: jwk[name] for name in _PUBLIC_KEY_FIELDS if name in jwk}).key
-    except (jwt.PyJWTError, KeyError, ValueError, TypeError):
+    except jwt.PyJWTError, KeyError, ValueError, TypeError:
         return None
     key_id = str(jwk.get("kid", ""))
     if isinstance(key, rsa.RSAPublicKey) and _RSA_BITS_MIN <= key.key_size <= _RSA_BITS_MAX:
@@ -164,9 +164,9 @@ def verify(token: WebToken, keys: Sequence[ProviderKey]) -> None:
             f" Configure the provider to use one of {', '.join(_ALGORITHMS)}."
         )
     for key in keys:
-        if token.key_id in ("", key.key_id):
+        if token.key_id in ("", key.key_id) and token.algorithm in key.algorithms:
             try:
-                jwt.PyJWS().decode(token.encoded, key.key, algorithms=key.algorithms)
+                jwt.PyJWS().decode(token.encoded, jwt.Key.load(key.key, token.algorithm))
             except jwt.PyJWTError:
                 continue
             return

@@ -47,7 +47,7 @@ class _ProxyAwareServer(StoppableServer):
         return _ProxyAwareProtocol(self.config, self.server_state, proxy_header.remote)
 
     @contextlib.contextmanager
-    def capture_signals(self) -> Generator[None, None, None]:
+    def capture_signals(self) -> Generator[None]:
         """Install no signal handlers, because the process's main function handles signals."""
         yield
 
@@ -63,6 +63,15 @@ class _ProxyAwareProtocol(HttpToolsProtocol):
         super().connection_made(transport)
         if self._remote:
             self.client = (self._remote, 0)
+
+    def on_headers_complete(self) -> None:
+        """Accept a request without `Host`, as the health checks of some load balancers are."""
+        if any(name == b"host" for name, _ in self.headers):
+            super().on_headers_complete()
+            return
+        self.headers.append((b"host", b""))  # only for uvicorn's check
+        super().on_headers_complete()
+        self.headers.pop()
 
 
 class AdminPortServer:

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 _INTEGER: Final = re.compile(r"[0-9]{1,9}")
 _NOT_CONVERTED: Final = object()
+_CONSTRAINTS: Final = ("parser", "min", "max", "gt", "lt", "min_length", "max_length", "pattern")
 
 
 def convert_simple_values(command: Any) -> None:
@@ -37,8 +38,8 @@ def _process_value(
 def _convert_parameter_value(parameter: Any, value: object) -> object:
     kind, info = parameter.type_descriptor.annotation, parameter.type_descriptor.parameter_info
     if value is None and not parameter.required:
-        return () if parameter.multiple or parameter.nargs == -1 else None
-    if (info.parser, info.min, info.max) != (None, None, None):
+        return None
+    if any(getattr(info, name) is not None for name in _CONSTRAINTS):
         return _NOT_CONVERTED
     if kind is int and type(value) in (int, str) and _INTEGER.fullmatch(str(value)):
         return int(str(value))

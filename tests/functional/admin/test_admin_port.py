@@ -126,3 +126,10 @@ def test_up_gives_its_keeper_the_certificate_and_the_audit_log(tmp_path):
 
         eventually(is_refused, 30)
         eventually(lambda: any(line["source"] == "admin" for line in audited(log)), 10)
+
+
+def test_a_health_check_needs_no_host_header(store):
+    target = urlsplit(store.admin_url)
+    with socket.create_connection((target.hostname, target.port), 10) as sock:
+        sock.sendall(b"GET /health/ready HTTP/1.1\r\n\r\n")
+        assert sock.recv(12) == b"HTTP/1.1 200"

@@ -15,10 +15,10 @@ _LIBRARIES: Final = {
     "mqtt": "paho",
 }
 REQUIREMENTS: Final = {
-    "kafka": "aiokafka>=0.14",
+    "kafka": "aiokafka>=0.15",
     "nats": "nats-py>=2.17,<3",
     "amqp": "aiormq>=7.2,<8",
-    "redis": "redis>=7",
+    "redis": "redis>=8.2",
     "mqtt": "paho-mqtt>=2.2,<3",
 }
 """The pip requirement for each broker. A test compares these with pyproject.toml's extras."""

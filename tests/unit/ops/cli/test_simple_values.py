@@ -7,9 +7,9 @@ from ops.cli.main import build_cli_parser
 WORDS = ("", "0", "007", "9000", "-1", "1.5", "٣", "9" * 30, "1\n", "text", "é", "\udcff", "json")
 
 
-def outcome(process, value):
+def outcome(process, command, value):
     try:
-        return repr(process(None, value))
+        return repr(process(command.context_class(command), value))
     except Exception as error:
         return type(error), str(error)
 
@@ -29,6 +29,7 @@ def test_every_parameter_is_converted_as_typer_converts_it():
             with_typer = partial(type(parameter).process_value, parameter)
             values = [None, parameter.default, (), *WORDS, *([word, "a"] for word in WORDS)]
             for value in values:
-                expected = outcome(with_typer, value)
-                assert outcome(parameter.process_value, value) == expected, (parameter.name, value)
+                expected = outcome(with_typer, command, value)
+                found = outcome(parameter.process_value, command, value)
+                assert found == expected, (parameter.name, value)
     assert len(checked) > 10

@@ -167,7 +167,8 @@ def test_each_supported_algorithm_is_verified_with_the_public_part_of_a_key(algo
     private = ec.generate_private_key(curve) if curve else rsa.generate_private_key(65537, 2048)
     jwk = jwt.get_algorithm_by_name(algorithm).to_jwk(private, as_dict=True)
     keys = parse_jwk_set(json.dumps({"keys": [jwk]}).encode())
-    verify(parse_unverified_token(jwt.encode(CLAIMS, private, algorithm)), (*KEYS, *keys))
+    encoded_token = jwt.encode(CLAIMS, jwt.Key.load(private, algorithm))
+    verify(parse_unverified_token(encoded_token), (*KEYS, *keys))
 
 
 def test_weak_symmetric_and_encryption_keys_are_skipped():

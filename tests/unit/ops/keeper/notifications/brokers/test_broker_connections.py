@@ -384,7 +384,7 @@ async def test_missing_client_library_error_includes_the_install_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(clients._LIBRARIES, "redis", "not_there_at_all")
-    with pytest.raises(BrokerLibraryMissing, match=r"-m pip install 'redis>=7'$"):
+    with pytest.raises(BrokerLibraryMissing, match=r"-m pip install 'redis>=8.2'$"):
         require_client_library("redis")
     brokers = BrokerConnections(TestClock())
     with pytest.raises(DeliveryFailed, match="not installed"):
