@@ -12,7 +12,7 @@ from pathlib import Path
 from tests.compatibility.comparison import Interface
 from tests.support.compiled_sources import PACKAGES
 from tests.support.local_cluster import accepted_variables
-from tests.support.releases import ROOT, extract_release
+from tests.support.releases import ROOT, extract_release, find_earlier_python
 from tests.support.store_process import CLEAN_ENVIRONMENT
 
 
@@ -24,11 +24,11 @@ class Checkout:
     commit: str = ""
 
     @classmethod
-    def of_release(cls, commit: str, directory: Path) -> "Checkout":
+    def of_release(cls, commit: str, directory: Path) -> Checkout:
         return cls(extract_release(commit, directory / commit, *PACKAGES, "helm"), commit)
 
     @classmethod
-    def with_renames(cls, directory: Path, renames: Iterable[tuple[str, ...]]) -> "Checkout":
+    def with_renames(cls, directory: Path, renames: Iterable[tuple[str, ...]]) -> Checkout:
         """Copy the working tree. Each rename starts with a file, a text and its replacement."""
         for name in (*PACKAGES, "helm"):
             shutil.copytree(ROOT / name, directory / name)
@@ -43,9 +43,14 @@ class Checkout:
         """The environment variables that make Python import this checkout."""
         return {"PYTHONPATH": f"{self.root}:{ROOT}", "PYTHONDONTWRITEBYTECODE": ""}
 
-    def start(self, program: str) -> subprocess.Popen[str]:
+    def start_command_runner(self) -> subprocess.Popen[str]:
+        return self._start(
+            find_earlier_python() if self.commit else sys.executable, "command_runner"
+        )
+
+    def _start(self, python: str, program: str) -> subprocess.Popen[str]:
         return subprocess.Popen(
-            [sys.executable, "-P", "-m", f"tests.compatibility.{program}", self.root],
+            [python, "-P", "-m", f"tests.compatibility.{program}", self.root],
             env=accepted_variables(CLEAN_ENVIRONMENT | self.variables),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -55,7 +60,7 @@ class Checkout:
 
     @cached_property
     def declared(self) -> Interface:
-        with self.start("declared_interface") as process:
+        with self._start(sys.executable, "declared_interface") as process:
             output, _ = process.communicate()
         assert process.returncode == 0, f"cannot read the interface of {self.root}"
         return dict(json.loads(output))

@@ -10,7 +10,7 @@ import traceback
 
 import typer.testing
 
-from tests.compatibility.declared_interface import build_command
+from tests.compatibility.release_code import build_command
 
 
 def main() -> None:

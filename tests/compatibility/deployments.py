@@ -105,7 +105,7 @@ def observe_serve(
     options = ("--workers", "1", *log_options(checkout, folder))
     store = StoreProcess(folder / "store", options, checkout.variables, started_in=folder)
     with (
-        checkout.start("command_runner") as runner,
+        checkout.start_command_runner() as runner,
         closing(WebhookServer()) as hook,
         ldap_server(folder / "slapd") as directory,
     ):
@@ -149,7 +149,7 @@ def observe_cluster(
         options |= {"etcd_members": 1, "drives_per_node": 6, "scheme": "4+2"}
         cluster = LocalCluster(folder / "cluster", etcd_options=["--unsafe-no-fsync"], **options)
     with (
-        checkout.start("command_runner") as runner,
+        checkout.start_command_runner() as runner,
         closing(WebhookServer()) as hook,
         ldap_server(folder / "slapd") as directory,
         cluster,

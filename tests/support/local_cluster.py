@@ -34,6 +34,7 @@ from tests.support import warm_start
 from tests.support.load_balancers import Balancer, balancer_of
 from tests.support.open_files import files_of_process
 from tests.support.programs import etcd_version, find_etcd, loses_writes_when_killed
+from tests.support.releases import with_matching_python
 from tests.support.signals import signal_group
 
 START_SECONDS = 90.0
@@ -217,7 +218,7 @@ class Member:
                 )
                 return
             self.process = subprocess.Popen(
-                self.command,
+                with_matching_python(self.command, self.environment),
                 stdout=log,
                 stderr=log,
                 env=accepted_variables(self.environment),
@@ -346,7 +347,7 @@ class LocalCluster:
 
     # -- startup
 
-    def start(self) -> "LocalCluster":
+    def start(self) -> LocalCluster:
         """Start all processes, initialize the cluster if it is new, and wait until it is ready."""
         (self.directory / "log").mkdir(parents=True, exist_ok=True)
         etcd_members, nodes, drives, gateways = self._size

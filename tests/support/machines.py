@@ -27,6 +27,7 @@ from tests.support.local_cluster import (
     runs_another_checkout,
 )
 from tests.support.programs import etcd_version
+from tests.support.releases import with_matching_python
 from tests.support.store_process import CLEAN_ENVIRONMENT, PROGRAM
 from tests.support.waiting import eventually
 
@@ -80,12 +81,13 @@ class Machine:
             words += etcd_options(self.etcd_program)
         return words
 
-    def up(self, *options: str, constants: Mapping[str, float] | None = None) -> "Machine":
+    def up(self, *options: str, constants: Mapping[str, float] | None = None) -> Machine:
         words, environment = self.command(*options), CLEAN_ENVIRONMENT | self.environment
         with self.log.open("w") as log:
             if runs_another_checkout(self.environment):
+                command = [*self.launcher, sys.executable, "-P", "-c", PROGRAM, *words]
                 self.process = subprocess.Popen(
-                    [*self.launcher, sys.executable, "-P", "-c", PROGRAM, *words],
+                    with_matching_python(command, environment),
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,

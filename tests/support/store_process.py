@@ -24,6 +24,7 @@ from ops.config.environment import NODE_PROCESSES
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
 from tests.support.local_cluster import accepted_variables, free_ports, kill_group
+from tests.support.releases import with_matching_python
 from tests.support.warm_start import WarmProcess
 
 # Else each command that a test runs in this process builds the parsers of all of them first.
@@ -64,7 +65,7 @@ class StoreProcess:
     output: str = ""
     _stdout: int = -1
 
-    def start(self, timeout_seconds: float = 60) -> "StoreProcess":
+    def start(self, timeout_seconds: float = 60) -> StoreProcess:
         """Start the store and wait until it is ready, or fail with its output.
 
         A restart uses the same ports. They are reserved, because any connection could take an
@@ -85,7 +86,7 @@ class StoreProcess:
             if self.launcher or self.started_in or self.descriptors or self.program:
                 program = [self.program] if self.program else [sys.executable, "-P", "-c", PROGRAM]
                 self.process = subprocess.Popen(
-                    [*self.launcher, *program, *words],
+                    with_matching_python([*self.launcher, *program, *words], environment),
                     stdout=output,
                     stderr=output,
                     env=accepted_variables(environment),

@@ -9,19 +9,21 @@ from tests.tools import debian
 from tests.tools.cache import CACHE, PUBLIC_CACHE, InstallFailed, Tool, run
 
 HERE = Path(__file__).parent
+ROOT = HERE.parents[1]
+DEBIAN_PYTHON = "/usr/bin/python3"
 
-COMPILER_PACKAGES = ("gcc", "libc6-dev", "python3-dev", "python3-venv")
+COMPILER_PACKAGES = ("gcc", "libc6-dev")
 CI_PACKAGES: tuple[str, ...] = (
     *COMPILER_PACKAGES,
     *("chromium", "chromium-driver", "postgresql", "haproxy", "nginx", "fish", "zsh"),
     *("curl", "e2fsprogs", "git", "iproute2", "nftables", "openssl", "procps"),
     *("slapd", "389-ds-base"),
+    "python3-venv",  # for earlier releases and Patroni
     "systemd",  # for systemd-analyze
 )
 SOAK_PACKAGES: tuple[str, ...] = (
     *("mosquitto", "nats-server", "rabbitmq-server", "redis-server"),
     *("samba", "samba-ad-dc", "samba-ad-provision", "samba-dsdb-modules", "samba-vfs-modules"),
-    *("default-jre-headless", "maven"),  # for Kafka
     *("dpkg-dev", "libevent-dev", "libssl-dev", "pkgconf"),  # to build PgBouncer
 )
 
@@ -45,7 +47,7 @@ def _from_conda(name: str, packages: tuple[str, ...], programs: tuple[str, ...])
 
 def _from_pypi(name: str, pins: Path, programs: tuple[str, ...] = (), cache: Path = CACHE) -> Tool:
     # Debian's Python can be run by every user, unlike one that a version manager has installed.
-    python = "/usr/bin/python3" if cache != CACHE else sys.executable
+    python = DEBIAN_PYTHON if cache != CACHE else sys.executable
 
     def build(folder: Path) -> None:
         run(python, "-m", "venv", folder)
@@ -55,6 +57,16 @@ def _from_pypi(name: str, pins: Path, programs: tuple[str, ...] = (), cache: Pat
         )
 
     return Tool(name, pins.read_text(), build, tuple(f"bin/{each}" for each in programs), cache)
+
+
+def _install_earlier_release(folder: Path) -> None:
+    pip = (folder / "bin/python", "-m", "pip", "install", "--quiet", "--no-input")
+    run(DEBIAN_PYTHON, "-m", "venv", folder)
+    with tempfile.TemporaryDirectory() as work:
+        run("git", "archive", "--output", f"{work}/source.tar", EARLIER_RELEASE.version, cwd=ROOT)
+        run("tar", "-xf", "source.tar", cwd=Path(work))
+        run(*pip, "--require-hashes", "--requirement", f"{work}/requirements/all.txt")
+        run(*pip, "--no-deps", "--no-build-isolation", work)
 
 
 def _build_etcd(folder: Path) -> None:
@@ -80,8 +92,9 @@ def _build_pgbouncer(folder: Path) -> None:
 
 
 def _fetch_kafka(folder: Path) -> None:
+    _require("mvn", "Install Java 25 and Maven 3.10.")
     shutil.copy(HERE / "kafka.xml", folder / "pom.xml")
-    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
+    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies"
     run("mvn", "--batch-mode", "--quiet", goal, "-DoutputDirectory=libs", cwd=folder)
 
 
@@ -107,22 +120,31 @@ MINIO = _from_conda(
     ("minio", "mc", "rclone"),
 )
 _SEAWEEDFS = _from_conda("seaweedfs", ("seaweedfs=4.18",), ("weed",))
-_NODE = _from_conda("node", ("nodejs=24.16.0",), ())
+_NODE = _from_conda("node", ("nodejs=26.10.0",), ())
 GRAFANA_LIBRARY = Tool(
     "grafana-data",
     _NODE.version + (HERE / "grafana/package-lock.json").read_text(),
     _build_grafana_library,
 )
 """`@grafana/data`, which computes the texts and colors of panels, and a Node.js to run it."""
-CI_TOOLS: tuple[Tool, ...] = (PROMETHEUS, CHART_TOOLS, MINIO, _SEAWEEDFS, GRAFANA_LIBRARY)
+EARLIER_RELEASE = Tool("earlier-release", "15f81247", _install_earlier_release)
+"""0.3.0 with its own libraries, on Debian's Python. The releases before it also run there."""
+CI_TOOLS: tuple[Tool, ...] = (
+    EARLIER_RELEASE,
+    PROMETHEUS,
+    CHART_TOOLS,
+    MINIO,
+    _SEAWEEDFS,
+    GRAFANA_LIBRARY,
+)
 """`make test` and `make faults` need these tools, and `ETCD`."""
 
 KAFKA = Tool("kafka", (HERE / "kafka.xml").read_text(), _fetch_kafka)
 TERRAFORM = _from_conda(
     "terraform", ("terraform=1.15.5", "terraform-provider-aws=6.46.0"), ("terraform",)
 )
-CONDA_PYTHON = _from_conda("conda-python", ("python=3.14",), ())
-"""The newest supported Python. conda-forge's builds lack some system calls."""
+CONDA_PYTHON = _from_conda("conda-python", ("python=3.15",), ())
+"""conda-forge's builds of Python lack some system calls."""
 SOAK_TOOLS: tuple[Tool, ...] = (
     Tool("pgbouncer", "Debian 13's", _build_pgbouncer, ("pgbouncer",), PUBLIC_CACHE),
     _from_pypi("patroni", HERE / "patroni.txt", ("patroni",), PUBLIC_CACHE),

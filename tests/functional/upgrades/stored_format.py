@@ -117,8 +117,6 @@ def _write_cluster(directory: Path, kind: str, *, is_killed: bool) -> dict[str, 
 def unpack(archive: Path, folder: Path) -> None:
     """Extract both stores into a directory."""
     with tarfile.open(archive) as packed:
-        if hasattr(tarfile, "data_filter"):  # from Python 3.11.4 on; 3.12 warns without
-            packed.extraction_filter = tarfile.data_filter
         packed.extractall(folder)
 
 

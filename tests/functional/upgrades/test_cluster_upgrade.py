@@ -26,7 +26,13 @@ from tests.support.cluster_clients import (
 )
 from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import OSTRAKA, LocalCluster, Member, accepted_variables
-from tests.support.releases import LAST_RELEASE, RELEASE_0_2, RELEASES, extract_release
+from tests.support.releases import (
+    LAST_RELEASE,
+    RELEASE_0_2,
+    RELEASES,
+    extract_release,
+    find_earlier_python,
+)
 from tests.support.store_process import PROGRAM
 from tests.support.waiting import eventually
 
@@ -52,7 +58,8 @@ class OldCluster(LocalCluster):
             scheme="4+2",
             etcd_options=("--unsafe-no-fsync",),
             node_options=("--wire-only",),  # otherwise old gateways open the drives directly
-            **{"drives_per_node": 6 // nodes} | options,
+            drives_per_node=options.pop("drives_per_node", 6 // nodes),
+            **options,
         )
         checkout = extract_release(commit, directory / "release")
         self._old_environment = {"PYTHONPATH": str(checkout), "PYTHONDONTWRITEBYTECODE": ""}
@@ -73,7 +80,7 @@ class OldCluster(LocalCluster):
     def admin(self, *arguments: str, with_json: bool = True) -> Any:
         """Run an admin command of the earlier release."""
         done = subprocess.run(
-            [sys.executable, "-P", "-c", PROGRAM, "admin", *arguments, *["--json"] * with_json],
+            [find_earlier_python(), "-Pc", PROGRAM, "admin", *arguments, *["--json"] * with_json],
             env=accepted_variables(self._environment_of("admin") | self._old_environment),
             capture_output=True,
             text=True,

@@ -1,7 +1,6 @@
 """Stores and clusters whose keepers work within seconds, so that wrongly released data is lost."""
 
 import asyncio
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -10,6 +9,7 @@ from gateway.metadata import keys
 from placement.metastore.interface import Range, prefix_end
 from tests.support.local_cluster import LocalCluster
 from tests.support.postgres_process import PostgresCluster, require_postgres
+from tests.support.releases import find_earlier_python
 from tests.support.store_metadata import metadata_of
 from tests.support.store_process import PROGRAM, StoreProcess
 from tests.support.stored_shards import shard_keys
@@ -93,7 +93,7 @@ def _write_launcher(release: Path, constants: dict[str, float]) -> Path:
         f"import {name.rpartition('.')[0]}; {name} = {value}" for name, value in constants.items()
     ]
     program = release / "ostraka"
-    program.write_text("\n".join([f"#!{sys.executable}", *lines, PROGRAM]))
+    program.write_text("\n".join([f"#!{find_earlier_python()}", *lines, PROGRAM]))
     program.chmod(0o755)
     return program
 
