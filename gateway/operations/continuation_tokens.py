@@ -18,7 +18,7 @@ def decode_token(token: str) -> str:
     if len(token) > _TOKEN_LENGTH_MAX:
         raise invalid_token_error(token)
     try:
-        return urlsafe_b64decode(token).decode()
+        return urlsafe_b64decode(token, padded=True).decode()
     except ValueError:
         raise invalid_token_error(token) from None
 

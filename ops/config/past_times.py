@@ -63,7 +63,7 @@ def parse_past_time_us(
         moment = _parse_datetime(_convert_console_time(text.strip()), now, local)
     except _AmbiguousTime:
         raise
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(f"{option} {_INVALID_TIME_MESSAGE}") from None
     return max((moment - _EPOCH) // _MICROSECOND, 0)
 
@@ -96,6 +96,8 @@ def _parse_datetime(text: str, now: datetime, local: tzinfo | None) -> datetime:
     if match["zone"]:
         zone = time.fromisoformat("00:00" + match["zone"].replace("utc", "z").upper()).tzinfo
     hours, _, rest = (match["clock"] or "0:00").partition(":")
+    if int(hours) == 24:  # Python would read it as the start of the day, instead of its end
+        raise ValueError(text)
     clock, today = time.fromisoformat(f"{hours:0>2}:{rest}"), now.astimezone(zone).date()
     yesterday = today - timedelta(days=1)
     if match["day"] is None:

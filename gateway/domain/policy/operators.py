@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from gateway.domain.policy.legacy_values import parse_legacy_time, remove_excess_padding
 from gateway.domain.policy.wildcards import Pattern, VariableLookup
 
 
@@ -42,7 +43,7 @@ class _ParsedValue:
     def matches(self, text: str, lookup: VariableLookup) -> bool:
         try:
             return self._compare(self._parse(text), self._value)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return False
 
 
@@ -79,10 +80,17 @@ def _parse_time_cached(text: str) -> float:
     try:
         return parse_number(text)
     except ValueError:
-        parsed = datetime.fromisoformat(text)
+        parsed = _parse_iso_time(text)
     if parsed.tzinfo is None:
         parsed = parsed.replace(tzinfo=UTC)
     return parsed.timestamp()
+
+
+def _parse_iso_time(text: str) -> datetime:
+    try:
+        return datetime.fromisoformat(text)
+    except ValueError:
+        return parse_legacy_time(text)
 
 
 def parse_boolean(text: str) -> bool:
@@ -95,7 +103,7 @@ def parse_boolean(text: str) -> bool:
 
 def _parse_binary(text: str) -> bytes:
     try:
-        return b64decode(text, validate=True)
+        return b64decode(remove_excess_padding(text), validate=True)
     except binascii.Error as error:
         raise ValueError(str(error)) from error
 

@@ -160,11 +160,11 @@ def encode_continuation_token(position: ListingPosition) -> str:
 def _parse_token(token: str) -> ListingPosition:
     try:
         if 0 < len(token) <= _TOKEN_LENGTH_MAX and token.isascii():
-            raw = urlsafe_b64decode(token)
+            raw = urlsafe_b64decode(token, padded=True)
             if len(raw) > 2 and raw[0] == _TOKEN_VERSION and raw[1] in _START_MODE_BY_TOKEN_BYTE:
                 raw[2:].decode()
                 return ListingPosition(_START_MODE_BY_TOKEN_BYTE[raw[1]], raw[2:])
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         pass
     raise invalid_token_error(token)
 

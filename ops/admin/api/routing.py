@@ -6,11 +6,12 @@ large responses than FastAPI's validation, and generates their schemas.
 
 import functools
 import inspect
+import json
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Annotated, Any, Final, TypeVar, get_type_hints
+from typing import Annotated, Any, Final, get_type_hints
 
 import msgspec
-from fastapi import APIRouter, Depends, Request, Response
+from fastapi import APIRouter, Depends, HTTPException, Request, Response
 from fastapi.openapi.utils import get_openapi
 from fastapi.routing import APIRoute
 
@@ -31,6 +32,7 @@ from ops.admin.backend.backend import AdminBackend
 from ops.admin.errors import AdminError, ErrorResponse
 
 JSON: Final = "application/json"
+_BODY_DEPTH_MAX: Final = 128
 _LARGE_BODY_BYTES_MAX: Final = {"/api/v1/settings-restore": 512 << 20}
 _PATHS_SERVED_IN_OUTAGE: Final = ("/api/v1/status", "/api/v1/doctor")
 """The routes that accept root's cached access keys while the metadata is unavailable."""
@@ -84,11 +86,10 @@ Caller = Annotated[AdminCaller, Depends(_caller_of)]
 """The type of the route parameter that receives the authenticated caller."""
 
 
-_Endpoint = TypeVar("_Endpoint")
 _audited_reads: set[object] = set()
 
 
-def audited(endpoint: _Endpoint) -> _Endpoint:
+def audited[Endpoint](endpoint: Endpoint) -> Endpoint:
     """Declare that a GET route is written to the audit log, as all other methods are."""
     _audited_reads.add(endpoint)
     return endpoint
@@ -119,7 +120,8 @@ class SignedRoute(APIRoute):
                 return Response(status_code=status)
             return Response(msgspec.json.encode(result), status, media_type=JSON)
 
-        super().__init__(path, encode, **{**options, "response_model": None})
+        options["response_model"] = None
+        super().__init__(path, encode, **options)
 
     def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
         # A dependency would be too late: FastAPI reads and parses the body before it runs those.
@@ -141,9 +143,27 @@ class SignedRoute(APIRoute):
             request.state.caller, request.state.requester = caller, caller.name
             if not is_administrator and (request.method, self.path) not in OBSERVER_ROUTES:
                 raise observer_denied()
+            if self.body_field is not None and _is_nested_too_deeply(body):
+                raise HTTPException(400, "The body is nested too deeply.")
             return await handle(replay_body(request, body))
 
         return handle_signed
+
+
+def _is_nested_too_deeply(body: bytes) -> bool:
+    """Return whether a body is JSON that can be parsed, but would overflow recursive functions."""
+    try:
+        level = [json.loads(body)]
+    except ValueError, RecursionError:
+        return False  # FastAPI reports these errors
+    for _ in range(_BODY_DEPTH_MAX):
+        containers = [each for each in level if isinstance(each, dict | list)]
+        level = [
+            v for each in containers for v in (each.values() if isinstance(each, dict) else each)
+        ]
+        if not level:
+            return False
+    return True
 
 
 def signed_router(tag: str) -> APIRouter:

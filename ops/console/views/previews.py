@@ -31,7 +31,7 @@ _KIND_BY_MEDIA_TYPE: Final = {
 }
 _TEXT_EXTENSIONS: Final = (".log", ".md", ".yaml", ".yml", ".toml", ".ini", ".conf", ".cfg", ".tf")
 _MIME_TYPES: Final = MimeTypes()
-_MIME_TYPES.add_type("image/webp", ".webp")  # Python knows this type only from 3.13 on.
+_MIME_TYPES.add_type("audio/wav", ".wav")  # Not all browsers play Python's audio/vnd.wave.
 
 
 class Preview(NamedTuple):

@@ -8,6 +8,7 @@ from typing import Final
 
 from gateway.domain.policy.conditions import parse_condition_values
 from gateway.domain.policy.errors import MalformedPolicy
+from gateway.domain.policy.legacy_values import remove_excess_padding
 from gateway.domain.policy.wildcards import Pattern, resolve_no_variables
 
 ConditionBlock = dict[str, dict[str, list[str]]]
@@ -113,6 +114,6 @@ def _translate_condition(
 
 def _decode_binary(value: str) -> str:
     try:
-        return b64decode(value, validate=True).decode()
-    except (binascii.Error, ValueError):
+        return b64decode(remove_excess_padding(value), validate=True).decode()
+    except binascii.Error, ValueError:
         raise MalformedPolicy("A value of BinaryEquals must be UTF-8 text in base64.") from None

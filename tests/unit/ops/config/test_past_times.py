@@ -54,7 +54,19 @@ def test_times_are_local_unless_they_have_a_zone(text, utc):
 
 
 @pytest.mark.parametrize(
-    "text", ["", "7", "1M ago", "25:00", "2026-13-01", "utc", "999999999999w ago", "1e3 ago", "-2h"]
+    "text",
+    [
+        "",
+        "7",
+        "1M ago",
+        "25:00",
+        "today 24:00",
+        "2026-13-01",
+        "utc",
+        "999999999999w ago",
+        "1e3 ago",
+        "-2h",
+    ],
 )
 def test_other_text_is_rejected_with_examples(text):
     with pytest.raises(ValueError, match="2h ago"):

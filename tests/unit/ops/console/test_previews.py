@@ -1,4 +1,4 @@
-"""The preview of a text file."""
+"""The previews of objects."""
 
 import asyncio
 from types import SimpleNamespace
@@ -12,7 +12,7 @@ from ops.console.pages.login import SESSION_COOKIE
 from ops.console.responses import VersionPage
 from ops.console.session import Session, SessionCookies
 from ops.console.store import StoreClient, StoreEndpoints
-from ops.console.views.previews import TEXT_SIZE_BYTES_MAX
+from ops.console.views.previews import TEXT_SIZE_BYTES_MAX, choose_preview
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
 
@@ -49,3 +49,7 @@ def test_truncated_preview_shows_a_notice(size_bytes: int, monkeypatch: pytest.M
     page = asyncio.run(fetch_page())
     assert "xxx</pre>" in page
     assert ("only the beginning" in page) == (size_bytes > TEXT_SIZE_BYTES_MAX)
+
+
+def test_a_wav_file_with_a_generic_type_is_played():
+    assert choose_preview("a.wav", "binary/octet-stream") == ("audio", "audio/wav")

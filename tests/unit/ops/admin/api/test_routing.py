@@ -96,10 +96,11 @@ def test_every_route_rejects_an_unsigned_request_before_it_parses_the_body():
         ("POST", "/api/v1/accounts", b" " * (BODY_BYTES_MAX + 1), 413, "body_too_large"),
         ("POST", "/api/v1/accounts", b"{}", 422, "invalid_fields"),
         ("POST", "/api/v1/accounts", b"{", 422, "invalid_fields"),
+        ("POST", "/api/v1/accounts", b"[" * 1500 + b"]" * 1500, 400, "malformed_request"),
         ("GET", "/api/v1/none", b"", 404, "no_such_route"),
         ("PUT", "/api/v1/status", b"", 405, "no_such_route"),
     ],
-    ids=["large", "incomplete", "not-json", "path", "method"],
+    ids=["large", "incomplete", "not-json", "deep", "path", "method"],
 )
 def test_errors_have_a_reason(method, path, body, status, reason):
     response = send(method, path, body)

@@ -1,0 +1,34 @@
+"""Condition values that earlier releases stored keep their meaning."""
+
+import pytest
+
+from gateway.domain.policy.legacy_values import remove_excess_padding
+from gateway.domain.policy.operators import parse_time
+
+
+@pytest.mark.parametrize(
+    ("stored", "meaning"),
+    [
+        ("2030-01-01T10:20:30:250Z", "2030-01-01T10:20:30.25Z"),
+        ("2030-01-01T10:20:30.Z", "2030-01-01T10:20:30Z"),
+        ("2030-01-01 10:20:30 +01:00", "2030-01-01T09:20:30Z"),
+        ("2030-01-01T10:20.5", "2030-01-01T10:20:00.5Z"),
+        ("2030-01-01T10:20:30-00:99", "2030-01-01T11:59:30Z"),
+        ("20300101T10203025Z", "2030-01-01T10:20:30.25Z"),
+    ],
+)
+def test_a_time_that_was_accepted_means_the_same(stored, meaning):
+    assert parse_time(stored) == parse_time(meaning)
+
+
+@pytest.mark.parametrize(
+    "text", ["tomorrow", "2030-13-01T00:00Z", "2030-01-01T25:00Z", "2030-01-01T10:", "2030-01-01T"]
+)
+def test_other_text_is_not_a_time(text):
+    with pytest.raises(ValueError):  # noqa: PT011 - the messages are Python's
+        parse_time(text)
+
+
+@pytest.mark.parametrize(("stored", "valid"), [("YWJj=", "YWJj"), ("YQ==", "YQ=="), ("=", "=")])
+def test_only_padding_after_a_complete_group_is_removed(stored, valid):
+    assert remove_excess_padding(stored) == valid
