@@ -14,6 +14,7 @@ from gateway.domain.ldap.accounts import Attributes
 from gateway.domain.ldap.names import normalize_dn
 from gateway.domain.ldap.settings import LdapSettings, ServerAddress
 from gateway.ldap.errors import DirectoryError, DirectoryUnreachable
+from placement.runtime.tls import system_trust_context
 
 TIMEOUT_SECONDS = 5
 """The time limit for connecting and for each response."""
@@ -56,8 +57,8 @@ class _ContextTls(ldap3.Tls):  # type: ignore[misc]
 @lru_cache(maxsize=4)
 def _create_tls_context(ca: str, verifies: bool) -> ssl.SSLContext:
     try:
-        context = ssl.create_default_context(cadata=ca or None)
-    except (ssl.SSLError, TypeError, ValueError):
+        context = ssl.create_default_context(cadata=ca) if ca else system_trust_context()
+    except ssl.SSLError, TypeError, ValueError:
         raise DirectoryError("tls_ca does not contain certificates in PEM format") from None
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # private CAs may lack extensions
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN

@@ -1,7 +1,6 @@
 """The driver's clients of the store's S3 port, and the gRPC statuses of their errors."""
 
 import json
-import ssl
 from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import urlencode
@@ -17,6 +16,7 @@ from grpc import StatusCode
 
 from ops.config.credentials import Credentials
 from ops.cosi.errors import CosiError
+from placement.runtime.tls import find_system_ca_file
 
 CONCURRENT_CALLS_MAX: Final = 16
 _CONNECT_TIMEOUT_SECONDS: Final = 5
@@ -49,7 +49,7 @@ class StoreClient:
         self._endpoint = endpoint
         self._keys = SigningKeys(root.access_key, root.secret_key)
         # Unlike botocore's own list of CAs, the system's can be replaced with SSL_CERT_FILE.
-        verify = ssl.get_default_verify_paths().cafile or True
+        verify = find_system_ca_file() or True
         session = boto3.Session(root.access_key, root.secret_key, region_name=region)
         config = Config(
             s3={"addressing_style": "path"},

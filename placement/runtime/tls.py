@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from pathlib import Path
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from weakref import WeakSet
 
 import msgspec
@@ -20,7 +20,12 @@ from placement.runtime.certificates import LoadedFile, describe_file, split_cert
 from placement.runtime.user_files import clean_pem_path
 
 _log = logging.getLogger("ostraka.tls")
-_Value = TypeVar("_Value")
+
+SYSTEM_CA_FILES = (
+    "/etc/ssl/certs/ca-certificates.crt",  # Debian, Alpine and Arch
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",  # Red Hat
+    "/etc/ssl/ca-bundle.pem",  # SUSE
+)
 
 
 class TlsFiles(NamedTuple):
@@ -36,10 +41,10 @@ class TlsFiles(NamedTuple):
 NO_FILES = TlsFiles()
 
 
-class FileBackedValueCache(Generic[_Value]):
+class FileBackedValueCache[Value]:
     """Caches a value that is built from files, and rebuilds it when one of the files changes."""
 
-    def __init__(self, paths: Sequence[str], make: Callable[[], _Value]) -> None:
+    def __init__(self, paths: Sequence[str], make: Callable[[], Value]) -> None:
         """Build the first value. Raise OSError or ValueError if the files are unusable."""
         self._paths = [path for path in paths if path]
         self._make = make
@@ -49,7 +54,7 @@ class FileBackedValueCache(Generic[_Value]):
         self.error = ""
         """Why the last `get` returned an outdated value, or "" if it did not."""
 
-    def get(self) -> _Value:
+    def get(self) -> Value:
         """Return the current value. If rebuilding fails, keep the previous one, because a
         certificate may be replaced before its key."""
         state, self.error = self._stat_files(), ""
@@ -152,7 +157,9 @@ def client_context(
 
     def build(loaded: _LoadedBlocks) -> ssl.SSLContext:
         with clean_pem_path(files.ca_file) if files.ca_file else nullcontext() as ca_file:
-            context = ssl.create_default_context(cafile=ca_file)
+            context = (
+                ssl.create_default_context(cafile=ca_file) if ca_file else system_trust_context()
+            )
             if ca_file:
                 loaded[files.ca_file, True] = split_certificates(Path(ca_file).read_bytes())
         # Python 3.13's strict mode requires extensions that many private CAs lack. The chain, host
@@ -173,8 +180,29 @@ def client_context(
     return _create_reloading_context(ssl.PROTOCOL_TLS_CLIENT, watched_paths(files), build)
 
 
+def find_system_ca_file() -> str | None:
+    """Return the file that SSL_CERT_FILE names, or else the one with the system's CAs.
+
+    A Python with its own OpenSSL, such as conda-forge's, has its own list of CAs by default. That
+    list lacks the CAs that the operator has installed, and has those that were removed.
+    """
+    default: str | None = ssl.get_default_verify_paths().cafile
+    if "SSL_CERT_FILE" in os.environ:
+        return default
+    found = (path for path in SYSTEM_CA_FILES if os.path.isfile(path) and os.path.getsize(path))
+    return next(found, default)
+
+
+def system_trust_context() -> ssl.SSLContext:
+    """Return a new client context that trusts the system's CAs."""
+    default, ca_file = ssl.get_default_verify_paths(), find_system_ca_file()
+    if ca_file == default.cafile:
+        return ssl.create_default_context()
+    return ssl.create_default_context(cafile=ca_file, capath=default.capath)
+
+
 def watched_paths(files: TlsFiles) -> tuple[str, ...]:
-    ca_file = files.ca_file or ssl.get_default_verify_paths().cafile or ""
+    ca_file = files.ca_file or find_system_ca_file() or ""
     return ca_file, files.certificate, files.key
 
 

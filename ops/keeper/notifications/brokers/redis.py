@@ -13,6 +13,7 @@ from ops.keeper.notifications.brokers.interface import (
     BrokerClient,
     BrokerLogin,
 )
+from placement.runtime.tls import find_system_ca_file
 
 
 class RedisPublisher:
@@ -41,6 +42,7 @@ async def connect(address: BrokerAddress, login: BrokerLogin) -> RedisPublisher:
         username=login.user or None,
         password=login.password or None,
         ssl=login.tls is not None,
+        ssl_ca_certs=find_system_ca_file(),
         ssl_exclude_verify_flags=[ssl.VerifyFlags.VERIFY_X509_STRICT],
         socket_timeout=CONNECT_TIMEOUT_SECONDS,
         socket_connect_timeout=CONNECT_TIMEOUT_SECONDS,

@@ -205,3 +205,15 @@ def test_system_ca_file_is_watched(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     write_certificates(tmp_path)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
     assert tls.watched_paths(TlsFiles())[0] == str(tmp_path / "ca.pem")
+
+
+def test_the_systems_cas_are_trusted_instead_of_pythons_own(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_certificates(tmp_path)
+    monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+    monkeypatch.setattr(tls, "SYSTEM_CA_FILES", (str(tmp_path / "none"), str(tmp_path / "ca.pem")))
+    context: Any = client_context()
+    trusted = context.reloader.get().get_ca_certs(binary_form=True)
+    assert trusted == [ssl.PEM_cert_to_DER_cert((tmp_path / "ca.pem").read_text())]
+    assert tls.watched_paths(TlsFiles())[0] == str(tmp_path / "ca.pem")
