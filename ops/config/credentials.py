@@ -24,6 +24,7 @@ from ops.config.environment import (
 )
 from ops.config.errors import ConfigError
 from ops.errors import convert_errors
+from placement.runtime.paths import path_exists
 from placement.runtime.user_files import UserFileError, read_secret_file, read_text_file
 
 _SECRET_KEY_PATTERN = re.compile(r"[!-~]{8,128}")
@@ -69,7 +70,7 @@ def credentials_from_environment(environ: Mapping[str, str]) -> Credentials | No
         )
     rotated = environ.get(ROTATED_SECRETS)
     is_from_chart = access_key == environ.get(POD_ACCESS_KEY, "").rstrip()
-    if rotated and is_from_chart and Path(rotated, "access-key").exists():
+    if rotated and is_from_chart and path_exists(Path(rotated, "access-key")):
         # Kubernetes replaces both files by switching one link, so resolve it only once.
         directory = Path(rotated, "access-key").resolve().parent
         access_key = read_named_secret(directory / "access-key", ROTATED_SECRETS)

@@ -13,6 +13,7 @@ from ops.config.credentials import NO_SECRET, Secret
 from ops.config.errors import ConfigError
 from ops.runtime.cpu_limit import usable_cpus
 from placement.rpc.handshake import format_address
+from placement.runtime.paths import is_regular_file
 from placement.runtime.tls import server_context
 from placement.runtime.user_files import UserFileError
 
@@ -56,7 +57,7 @@ class GatewayConfig:
             raise ConfigError(f"--workers must be between 1 and {WORKERS_MAX}, not {self.workers}")
         require_certificate_with_key(self.tls_cert, self.tls_key)
         for file in (self.tls_cert, self.tls_key):
-            if file is not None and not file.is_file():
+            if file is not None and not is_regular_file(file):
                 raise ConfigError(f"{file} is not a file. Check --tls-cert and --tls-key")
         _check_certificate(self.tls_cert, self.tls_key)
         if not self.bind or not self.bind.isascii() or not self.bind.isprintable():

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from ops.runtime.mounts import is_mount_point, unescape_mount_path
+from placement.runtime.paths import is_directory, is_regular_file, path_exists
 from storage_node.formats.identity import MINIO_MARKER, minio_data_message
 
 ENTRIES_MAX = 10_000
@@ -67,8 +68,8 @@ def is_typo(typed: str, intended: str) -> bool:
 
 def find_similar_directory(path: Path, marker: str) -> Path | None:
     """For a missing `path`, find a directory that has `marker` and differs only by a typo."""
-    ancestor = next((parent for parent in path.parents if parent.is_dir()), None)
-    if ancestor is None or path.exists():
+    ancestor = next((parent for parent in path.parents if is_directory(parent)), None)
+    if ancestor is None or path_exists(path):
         return None
     missing, *rest = path.relative_to(ancestor).parts
     try:
@@ -78,7 +79,7 @@ def find_similar_directory(path: Path, marker: str) -> Path | None:
         return None
     for name in sorted(names):
         intended = ancestor.joinpath(name, *rest)
-        if is_typo(missing, name) and (intended / marker).is_file():
+        if is_typo(missing, name) and is_regular_file(intended / marker):
             return intended
     return None
 

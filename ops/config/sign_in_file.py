@@ -20,6 +20,7 @@ from gateway.http_client.client import is_loopback_http
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_base_url
 from ops.config.sign_in_settings import DEFAULT_SCOPES, SignInSettings
+from placement.runtime.paths import is_regular_file
 from placement.runtime.user_files import UserFileError, read_json_file
 
 _SCOPE_PATTERN: Final = re.compile(r"[!#-\[\]-~]+")
@@ -72,7 +73,7 @@ def read_sign_in_file(path: Path | None) -> SignInSettings | None:
     secret = (
         path.absolute().parent / content.client_secret_file if content.client_secret_file else None
     )
-    if secret is not None and not secret.is_file():
+    if secret is not None and not is_regular_file(secret):
         raise ConfigError(f"{option}: {secret} is not a file")
     return SignInSettings(
         content.name or urlsplit(content.issuer).hostname or "",

@@ -13,6 +13,7 @@ from gateway.http_client.client import is_loopback_http
 from gateway.kms.settings import VaultSettings
 from ops.config.errors import ConfigError
 from ops.errors import convert_errors
+from placement.runtime.paths import is_regular_file
 from placement.runtime.user_files import UserFileError, read_json_file
 
 
@@ -46,7 +47,7 @@ def read_vault_file(path: Path | None) -> VaultSettings | None:
         directory / content.ca_file if content.ca_file else None,
     )
     for file in (token, ca):
-        if file is not None and not file.is_file():
+        if file is not None and not is_regular_file(file):
             raise ConfigError(f"--vault {path}: {file} is not a file")
     paths = {"token_file": str(token), "ca_file": str(ca or "")}
     return VaultSettings(**(msgspec.structs.asdict(content) | paths))

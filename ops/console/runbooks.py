@@ -8,6 +8,8 @@ from typing import Final
 from markdown_it import MarkdownIt
 from markdown_it.token import Token
 
+from placement.runtime.paths import is_regular_file
+
 RUNBOOK_DIRECTORY: Final = Path(__file__).parents[1] / "runbooks"
 _RUNBOOK_NAME_PATTERN: Final = re.compile("Ostraka[A-Za-z]+")
 _TITLE_AND_SEVERITY: Final = re.compile(r"\A# .*\s+(Severity:.*)?")
@@ -18,7 +20,7 @@ _MARKDOWN: Final = MarkdownIt("commonmark", {"html": False}).enable("table").dis
 def runbook(name: str) -> str:
     """Return a runbook as HTML without its title and severity, or "" if it does not exist."""
     path = RUNBOOK_DIRECTORY / f"{name}.md"
-    if _RUNBOOK_NAME_PATTERN.fullmatch(name) is None or not path.is_file():
+    if _RUNBOOK_NAME_PATTERN.fullmatch(name) is None or not is_regular_file(path):
         return ""
     return render_markdown(_TITLE_AND_SEVERITY.sub("", path.read_text(encoding="utf-8")))
 

@@ -85,6 +85,7 @@ from placement.metastore.interface import DeleteRange, Metastore, Put, Txn
 from placement.metastore.key_watch import KeyWatch
 from placement.rpc.handshake import format_address
 from placement.runtime.clock import SystemClock, SystemRandomness, pause_until_tick
+from placement.runtime.paths import path_exists
 from placement.runtime.supervised_tasks import gather_all, run_until_first_ends
 from placement.runtime.tls import TlsFiles, client_context
 from placement.schemes import Scheme
@@ -563,13 +564,13 @@ def renew_certificate(directory: MachineDirectory, settings: MachineSettings, no
 
     The private key is kept, so the two files match at every moment.
     """
-    if directory.certificate.exists():
+    if path_exists(directory.certificate):
         current = directory.certificate.read_bytes()
         if certificates.is_for_address(
             current, settings.address
         ) and not certificates.needs_renewal(current, now_ns):
             return
-    if not directory.key.exists():
+    if not path_exists(directory.key):
         write_durably(directory.key, certificates.new_key())
     certificate = certificates.new_certificate(
         directory.ca_certificate.read_bytes(),

@@ -29,6 +29,7 @@ from ops.store.directory import (
 )
 from ops.text.units import size_text
 from placement.metastore.etcd import write_limit_bytes
+from placement.runtime.paths import path_exists
 
 
 def read_store_drives(directory: MachineDirectory) -> list[str]:
@@ -37,7 +38,7 @@ def read_store_drives(directory: MachineDirectory) -> list[str]:
 
     Raises ConfigError if the store is migrating to an external etcd.
     """
-    if not any((directory.path / stage.value).exists() for stage in MigrationStage):
+    if not any(path_exists(directory.path / stage.value) for stage in MigrationStage):
         return []
     store = _open_store(directory)
     os.close(store.lock)

@@ -38,6 +38,7 @@ from ops.store.directory import MACHINE_MOVING_NAME, MACHINE_NAME, flush_directo
 from placement.metastore.postgres.address import DatabaseAddress
 from placement.rpc.handshake import format_address
 from placement.runtime.descriptors import open_locked
+from placement.runtime.paths import path_exists
 
 DIRECTORY_DEFAULT: Final = Path("/var/lib/ostraka")
 CLUSTER_PORT_DEFAULT: Final = 9100
@@ -229,13 +230,13 @@ class MachineDirectory:
     def measure_etcd_database(self) -> int:
         """Return the size of the etcd member's database in bytes, or 0 if there is none."""
         database = self._member_data / "snap" / "db"
-        return database.stat().st_size if database.exists() else 0
+        return database.stat().st_size if path_exists(database) else 0
 
     def has_etcd_data(self) -> bool:
         """Return whether an etcd member has data here. Unreadable data counts as present."""
         try:
             return any(name.endswith(".wal") for name in os.listdir(self._member_data / "wal"))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
         except OSError:
             return True
@@ -271,7 +272,7 @@ class MachineDirectory:
 
     def delete_etcd_data(self) -> None:
         """Delete the etcd member's data permanently. Raises OSError."""
-        if self._member_data.exists():
+        if path_exists(self._member_data):
             shutil.rmtree(self._member_data)
         with contextlib.suppress(OSError):  # the directory may be a mount point
             self.etcd_data.rmdir()
@@ -295,7 +296,7 @@ class MachineDirectory:
 
     def has_left(self) -> bool:
         """Return whether the machine has left its cluster, after which it never starts again."""
-        return self.left_mark.exists()
+        return path_exists(self.left_mark)
 
     def mark_left(self) -> None:
         write_durably(self.left_mark, b"")
@@ -357,7 +358,7 @@ def decode_settings(data: bytes) -> MachineSettings:
 def _read_settings(file: Path) -> MachineSettings | None:
     try:
         return decode_settings(file.read_bytes())
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise ConfigError(f"{file} cannot be read: {error.strerror}") from error

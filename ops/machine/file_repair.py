@@ -33,6 +33,7 @@ from ops.store.directory import write_durably
 from placement.key_chain import decode_keys
 from placement.rpc.handshake import parse_address
 from placement.runtime.clock import SystemClock
+from placement.runtime.paths import path_exists
 from storage_node.formats.checked_fields import has_checksum
 
 CHECK_INTERVAL_SECONDS: Final = 1.0
@@ -62,7 +63,9 @@ def repair_files(directory: MachineDirectory, report: Report) -> None:
     Does nothing if no machine is set up there. Raises ConfigError for damage that cannot be
     repaired, and OSError.
     """
-    if directory.has_left() or not (directory.settings_file.exists() or directory.spare.exists()):
+    if directory.has_left() or not (
+        path_exists(directory.settings_file) or path_exists(directory.spare)
+    ):
         return
     try:
         with consistent_tls_files(directory):
@@ -229,7 +232,7 @@ class _FileRepairPass:
         """Restore credentials.json if it is damaged. The operator may delete the file."""
         path = self._directory.credentials
         if (
-            path.exists()
+            path_exists(path)
             and self._read_or_restore_file(
                 path, lambda data: decode_checksummed_json(data, _RootKeys)
             )
@@ -269,7 +272,7 @@ def _passes_verification(verify: Verify, content: bytes | None) -> bool:
 
 
 def _describe_file(path: Path) -> str:
-    return f"{path} is {'damaged' if path.exists() else 'missing'}"
+    return f"{path} is {'damaged' if path_exists(path) else 'missing'}"
 
 
 def _try_read_file(path: Path) -> bytes | None:

@@ -29,6 +29,7 @@ from placement.membership.records import MachineRecord, encode, machine_key, rea
 from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import Clock
+from placement.runtime.paths import path_exists
 
 POLL_SECONDS = 1.0
 REPORT_INTERVAL_SECONDS = 30.0
@@ -68,7 +69,7 @@ async def leave_cluster(
     directory: MachineDirectory, settings: MachineSettings, report: Callable[[str], None]
 ) -> None:
     """Remove this machine from its cluster. An interrupted run can be repeated."""
-    if not directory.has_left() or directory.cluster_key.exists():
+    if not directory.has_left() or path_exists(directory.cluster_key):
         await _remove_machine(directory, settings, report)
     with convert_errors(OSError, to=OperationFailed):
         _erase_keys(directory, settings)
@@ -84,7 +85,7 @@ def _erase_keys(directory: MachineDirectory, settings: MachineSettings) -> None:
         for copy in sorted(directory.path.glob(f"{file.name}*")):
             copy.unlink()
     for subdirectory in (directory.key.parent, directory.invitations):
-        if subdirectory.exists():
+        if path_exists(subdirectory):
             shutil.rmtree(subdirectory)
     directory.delete_archived_etcd_data()
     directory.delete_etcd_data()

@@ -25,6 +25,7 @@ from ops.config.port_options import S3Options
 from ops.config.quantities import parse_size
 from ops.errors import convert_errors
 from ops.machine.directory import MachineSettings, StoredDatabase
+from placement.runtime.paths import is_directory
 from placement.schemes import Scheme
 
 _ALLOWED_ETCD_MEMBER_COUNTS: Final = (1, 3, 5)
@@ -295,7 +296,7 @@ def _check_database(database: StoredDatabase) -> None:
 
 def _check_drives(paths: Sequence[str]) -> None:
     for path in paths:
-        if not Path(path).is_dir():
+        if not is_directory(Path(path)):
             raise ConfigError(f"drive {path} is not a directory: mount it first")
 
 

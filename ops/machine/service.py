@@ -17,6 +17,7 @@ from ops.config.errors import ConfigError
 from ops.config.gateway import is_webhook
 from ops.config.port_options import S3Options
 from ops.machine.directory import MachineDirectory, MachineSettings
+from placement.runtime.paths import is_directory
 
 NAME: Final = "ostraka-up"
 USER: Final = "ostraka"
@@ -70,17 +71,19 @@ WantedBy=multi-user.target
 
 def can_install() -> bool:
     """Return whether this process can install a service, which needs root and a running systemd."""
-    return os.geteuid() == 0 and _SYSTEMD_RUNTIME.is_dir()
+    return os.geteuid() == 0 and is_directory(_SYSTEMD_RUNTIME)
 
 
 def find_own_program() -> str:
     """Return the path of the running `ostraka` program, if the service's user can reach it."""
     program = Path(sys.argv[0]).absolute()
-    for path in (Path(sys.executable).resolve(), program.resolve(), program):
+    # A version manager may link to a public Python from a private directory.
+    pythons = (Path(sys.executable).resolve(), Path(sys.base_prefix, "bin"))
+    for path in (*pythons, program.resolve(), program):
         closed = [directory for directory in path.parents if not directory.stat().st_mode & 0o001]
         if closed:
             raise ConfigError(
-                f"the service's user cannot enter {closed[-1]}, where this program is installed. "
+                f"the service's user cannot enter {closed[-1]}, where this program or its Python is installed. "
                 "Install it elsewhere, such as in /opt/ostraka, or use --foreground"
             )
     return str(program)

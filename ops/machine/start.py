@@ -16,6 +16,7 @@ from ops.machine.options import (
     reject_identity_change,
     with_address,
 )
+from placement.runtime.paths import is_regular_file
 
 
 class StartPlan(NamedTuple):
@@ -29,7 +30,7 @@ class StartPlan(NamedTuple):
     converts_store: bool = False
     """Whether the directory holds a `serve` store that is to be converted."""
 
-    def with_etcd(self, program: str) -> "StartPlan":
+    def with_etcd(self, program: str) -> StartPlan:
         return self._replace(settings=msgspec.structs.replace(self.settings, etcd_program=program))
 
 
@@ -86,7 +87,7 @@ def plan_start(
             "--restore and --join cannot be combined. Use --restore on the first machine and "
             "--join on the others"
         )
-    if options.restore is not None and not options.restore.is_file():
+    if options.restore is not None and not is_regular_file(options.restore):
         raise ConfigError(f"--restore {options.restore} is not a file")
     return StartPlan(directory, options, None, apply_changes(new_machine_settings(()), changes))
 

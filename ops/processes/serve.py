@@ -41,6 +41,7 @@ from ops.store.root_credentials import (
 from ops.store.running_store import RunningStoreUrls, write_ports
 from placement.key_chain import includes_key
 from placement.runtime.clock import SystemRandomness
+from placement.runtime.paths import path_exists
 from placement.schemes import Scheme
 
 
@@ -152,7 +153,7 @@ def _record_running_store(
 ) -> None:
     """Record the drives and URLs of a store that has started, and update the copies of its key."""
     key_file = directory.path / "cluster.key"
-    if not key_file.exists() or not includes_key(key_file.read_bytes(), directory.cluster_key):
+    if not path_exists(key_file) or not includes_key(key_file.read_bytes(), directory.cluster_key):
         write_durably(key_file, directory.cluster_key)  # the metadata has confirmed the given key
     write_marker(directory)  # records added drives, now that they are in use
     for drive in write_or_delete_drive_secrets(directory, wanted=config.key_on_drives):

@@ -74,6 +74,7 @@ from placement.metastore.sqlite.store import SqliteMetastore
 from placement.metastore.transactions import EVERYTHING_AFTER
 from placement.metastore.writes import split_by_weight, write_if_unchanged
 from placement.runtime.clock import Clock, SystemClock, SystemRandomness
+from placement.runtime.paths import path_exists
 from storage_node.formats.identity import DriveRejected, read_identity
 from storage_node.io.files import OsFileLayer
 from storage_node.metadata_log.log import derive_log_secret
@@ -225,7 +226,7 @@ def _locked_store(path: Path) -> Iterator[StoreDirectory]:
 def _may_be_behind_drives(directory: StoreDirectory, file: Path) -> bool:
     """Return whether the drives' log may be ahead of the metadata file, as after a crash."""
     own_log = file.with_name(file.name + "-wal")
-    if own_log.exists() and own_log.stat().st_size:
+    if path_exists(own_log) and own_log.stat().st_size:
         return True
     paths = [drive.path for drive in directory.drives]
     secret = derive_log_secret(directory.cluster_key)
@@ -237,7 +238,7 @@ def _may_be_behind_drives(directory: StoreDirectory, file: Path) -> bool:
 
 def _open_metadata(directory: StoreDirectory, clock: Clock) -> SqliteMetastore:
     file = directory.metadata / "metadata.sqlite"
-    if not file.exists():
+    if not path_exists(file):
         raise OperationFailed(f"there is no metadata in {directory.metadata}")
     if directory.stage is MigrationStage.SERVED:
         survey = inspect_stopped_store(directory)
@@ -483,7 +484,7 @@ def _mean_capacity_bytes(directory: StoreDirectory) -> float:
         try:
             if read_identity(files, drive.path) is not None:
                 sizes.append(files.space(drive.path).capacity_bytes)
-        except (OSError, DriveRejected):
+        except OSError, DriveRejected:
             continue  # offline or broken: the other drives give the mean
     return sum(sizes) / len(sizes) if sizes else 0.0
 

@@ -37,6 +37,7 @@ from placement.key_chain import KeyChain
 from placement.membership.view import MembershipView
 from placement.metastore.sqlite.store import SqliteMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.runtime.paths import path_exists
 from storage_node.formats.identity import DriveIdentity, DriveRejected, read_identity
 from storage_node.formats.metadata_mark import read_newest_mark
 from storage_node.interface import LOST, NodeInterface
@@ -51,7 +52,7 @@ async def rebuild_directory_metadata(path: Path, missing: int, report: Reporter)
 
     Up to `missing` drives may be unreadable.
     """
-    if not (path / "ostraka.json").exists():
+    if not path_exists(path / "ostraka.json"):
         raise OperationFailed(f"{path} is not a store: it has no ostraka.json")
     with convert_errors(StoreDirectoryError, to=OperationFailed):
         directory = open_directory(path, (), SystemRandomness())
@@ -233,7 +234,7 @@ async def connect_to_running_store(path: Path) -> Clients:
         cluster_key=directory.cluster_key,
         drives=drive_entries(directory.drives),
     )
-    if not (directory.run / "storage.sock").exists():
+    if not path_exists(directory.run / "storage.sock"):
         raise OperationFailed(f"the store in {path} is not running: start it first")
     try:
         return await connect(settings, buffers=1)

@@ -12,6 +12,7 @@ from ops.rotation.delivery import update_copies_on_drives
 from ops.rotation.steps import RotationContext
 from ops.store.file_owner import as_directory_owner
 from ops.store.root_credentials import write_credentials
+from placement.runtime.paths import path_exists
 
 
 async def rotate_root_keys(context: RotationContext, *, finish: bool) -> Credentials:
@@ -39,7 +40,7 @@ async def save_newest_root_key(context: RotationContext, factory: CredentialFact
     )
     newest = Credentials(access_key, Secret(secret))
     directory = context.directory
-    if directory is not None and (file := directory / "credentials.json").exists():
+    if directory is not None and path_exists(file := directory / "credentials.json"):
         with as_directory_owner(directory):
             write_credentials(file, newest)
     if context.serve_directory is not None:

@@ -3,6 +3,8 @@
 from pathlib import Path
 from typing import Final
 
+from placement.runtime.paths import is_directory
+
 _PACKAGE_DIRECTORY: Final = Path(__file__).resolve().parents[1]
 
 
@@ -17,4 +19,6 @@ def page_path(page: str) -> Path:
         _PACKAGE_DIRECTORY.parent,
         *(parent / "share" / "ostraka" for parent in _PACKAGE_DIRECTORY.parents),
     )
-    return next((root for root in roots if (root / "ops" / "docs").is_dir()), roots[0]) / relative
+    return (
+        next((root for root in roots if is_directory(root / "ops" / "docs")), roots[0]) / relative
+    )

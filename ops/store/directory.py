@@ -40,6 +40,7 @@ from placement.errors import OperatorError
 from placement.key_chain import includes_key, is_intact_key
 from placement.runtime.clock import Randomness
 from placement.runtime.descriptors import open_locked
+from placement.runtime.paths import is_directory, path_exists
 from placement.runtime.user_files import UserFileError
 from storage_node.drive.lock import in_use_message, is_drive_locked
 from storage_node.formats.checked_fields import has_checksum, has_valid_checksum, with_checksum
@@ -139,12 +140,12 @@ class StoreDirectory:
     @property
     def has_marker(self) -> bool:
         """Whether ostraka.json exists. A directory that was just restored has none yet."""
-        return (self.path / self.stage.value).exists()
+        return path_exists(self.path / self.stage.value)
 
     def set_stage(self, stage: MigrationStage) -> None:
         """Record the migration stage durably, by renaming the store's marker file."""
         for earlier in MigrationStage:
-            if earlier is not stage and (self.path / earlier.value).exists():
+            if earlier is not stage and path_exists(self.path / earlier.value):
                 (self.path / earlier.value).rename(self.path / stage.value)
         flush_directory(self.path)
 
@@ -184,19 +185,19 @@ def open_directory(
     file or directory behind.
     """
     _reject_migrated(path)
-    if not (path / "ostraka.json").exists():
+    if not path_exists(path / "ostraka.json"):
         _reject_mistaken_path(path)
     with contextlib.ExitStack() as undo:
         try:
             for directory_path in (*reversed(path.parents), path, path / "run", path / "metadata"):
-                if not directory_path.is_dir():
+                if not is_directory(directory_path):
                     directory_path.mkdir(
                         mode=0o700 if directory_path.parent == path else 0o777, exist_ok=True
                     )
                     undo.callback(_remove_if_empty, directory_path)
         except OSError as error:
             raise StoreDirectoryError(f"{path} cannot be used: {error.strerror}") from error
-        had_lock_file = (path / "run" / "lock").exists()
+        had_lock_file = path_exists(path / "run" / "lock")
         lock = lock_directory(path)
         undo.callback(os.close, lock)
         if not had_lock_file:
@@ -225,14 +226,14 @@ def _open_locked_directory(
 ) -> StoreDirectory:
     marker = path / "ostraka.json"
     damage: DamagedFileError | None = None
-    if marker.exists():
+    if path_exists(marker):
         try:
             recorded = _read_marker(path, marker)
             return _open_existing(path, recorded, drives, lock, last_check, given_key)
         except DamagedFileError as error:
             damage = error
     candidates = drives or tuple(
-        d for d in default_drives(path, DRIVES_MAX) if Path(d.path).is_dir()
+        d for d in default_drives(path, DRIVES_MAX) if is_directory(Path(d.path))
     )
     probes = probe_drives(drive.path for drive in candidates)
     restored = _restore_marker(path, candidates, probes, lock, last_check, given_key)
@@ -244,7 +245,7 @@ def _open_locked_directory(
             f"{damage}: restore it from a copy, or name all drives of the store with --drive so "
             "that it can be rebuilt"
         ) from damage
-    if (path / "metadata" / "metadata.sqlite").exists():
+    if path_exists(path / "metadata" / "metadata.sqlite"):
         raise StoreDirectoryError(
             f"{path} holds metadata but its marker ostraka.json is missing: restore it from a "
             "copy, or name all drives of the store with --drive"
@@ -255,7 +256,7 @@ def _open_locked_directory(
     last_check(len(drives))
     _create_drive_directories(drives)
     # An existing key may be the only copy of another store's key.
-    if given_key is None and not (path / "cluster.key").exists():
+    if given_key is None and not path_exists(path / "cluster.key"):
         write_durably(path / "cluster.key", randomness.token(32))
     key = _read_cluster_key(path, given_key)
     return StoreDirectory(path, randomness.token(16), key, True, assign_slots(drives), lock)
@@ -306,7 +307,7 @@ def _restore_marker(
     match = match_drives(RecordedDrives(cluster_id), given, probes)
     store_secrets = read_secrets(responsive, cluster_id)
     if store_secrets is None and given_key is None:
-        if not (path / "cluster.key").exists():
+        if not path_exists(path / "cluster.key"):
             raise StoreDirectoryError(
                 "the drives belong to a store whose directory is lost, including "
                 f"{path / 'cluster.key'}: {cluster_key_recovery_advice(path)}. Secrets and encrypted objects "
@@ -318,7 +319,7 @@ def _restore_marker(
         ("cluster.key", store_secrets.cluster_key if store_secrets else None),
         ("credentials.json", store_secrets.credentials if store_secrets else None),
     ):
-        if data is not None and not (path / name).exists():
+        if data is not None and not path_exists(path / name):
             write_durably(path / name, data)
     return StoreDirectory(
         path,
@@ -351,14 +352,14 @@ def write_or_delete_drive_secrets(directory: StoreDirectory, *, wanted: bool) ->
     if not wanted:
         return delete_secrets(directory.responsive_drives, directory.cluster_id)
     file = directory.path / "credentials.json"
-    credentials = file.read_bytes() if file.exists() else None
+    credentials = file.read_bytes() if path_exists(file) else None
     store_secrets = StoreSecrets(directory.cluster_key, credentials)
     return write_secrets(directory.responsive_drives, directory.cluster_id, store_secrets)
 
 
 def _reject_mistaken_path(path: Path) -> None:
     """Reject a path that is probably a mistake: a new, empty store would look like data loss."""
-    if (path / IDENTITY_NAME).exists():
+    if path_exists(path / IDENTITY_NAME):
         raise StoreDirectoryError(
             f"{path} is a drive of a store, not a store directory: pass the store's directory "
             "instead"
@@ -377,7 +378,7 @@ def _reject_mistaken_path(path: Path) -> None:
 def require_usable_drive(drive: DriveSetting, cluster_id: bytes = b"") -> None:
     """Raise StoreDirectoryError unless this store can format or adopt the drive."""
     path = Path(drive.path)
-    if not path.is_dir():
+    if not is_directory(path):
         if drive.may_adopt and not os.path.lexists(path):
             return
         raise StoreDirectoryError(
@@ -435,19 +436,21 @@ def read_drive_identity(path: str) -> DriveIdentity | None:
 
 
 def _reject_migrated(path: Path) -> None:
-    if (path / MACHINE_NAME).exists():
+    if path_exists(path / MACHINE_NAME):
         raise StoreDirectoryError(
             f"{path} is a machine of a cluster: run it with `ostraka up --dir {path}`, which "
             "serves all stored data"
         )
-    if (path / MACHINE_MOVING_NAME).exists() and not (path / MigrationStage.SERVED.value).exists():
+    if path_exists(path / MACHINE_MOVING_NAME) and not path_exists(
+        path / MigrationStage.SERVED.value
+    ):
         raise StoreDirectoryError(
             f"{path} is being converted to a machine of a cluster: continue with `ostraka up "
             f"--dir {path}`, or cancel with `ostraka admin migrate {path} --cancel`"
         )
-    if (path / MigrationStage.MOVED.value).exists():
+    if path_exists(path / MigrationStage.MOVED.value):
         raise StoreDirectoryError(f"{path} has moved to a cluster: its drives are served by a node")
-    if (path / MigrationStage.MOVING.value).exists():
+    if path_exists(path / MigrationStage.MOVING.value):
         raise StoreDirectoryError(
             f"{path} is being moved to a cluster: continue with `ostraka admin migrate`, or add "
             "--cancel to that command to cancel the move"
@@ -458,7 +461,7 @@ def open_for_migration(path: Path) -> StoreDirectory:
     """Lock and open a store directory at any migration stage. Raises StoreDirectoryError."""
     for stage in MigrationStage:
         marker = path / stage.value
-        if marker.exists():
+        if path_exists(marker):
             lock = lock_directory(path)
             root = path.absolute()
             try:
@@ -477,7 +480,7 @@ def lock_store(path: Path) -> tuple[int, bytes | None]:
     """
     _reject_migrated(path)
     marker, cluster_id = path / "ostraka.json", None
-    if marker.exists():
+    if path_exists(marker):
         with contextlib.suppress(DamagedFileError):
             cluster_id = _read_marker(path, marker).cluster_id
     (path / "run").mkdir(mode=0o700, exist_ok=True)
@@ -492,7 +495,7 @@ def cluster_key_recovery_advice(path: Path | str) -> str:
 def load_directory(path: Path, known_key: bytes | None = None) -> StoreDirectory:
     """Read a store directory without locking it (`lock` is -1). Raises StoreDirectoryError."""
     marker = path / "ostraka.json"
-    if not marker.exists():
+    if not path_exists(marker):
         raise StoreDirectoryError(f"{path} is not a store: it has no ostraka.json")
     root = path.absolute()
     store = _read_marker(root, marker)
@@ -523,7 +526,7 @@ def write_marker(directory: StoreDirectory) -> None:
         ],
     }
     content = json.dumps(with_checksum(fields), indent=2).encode()
-    if not marker.exists() or marker.read_bytes() != content:
+    if not path_exists(marker) or marker.read_bytes() != content:
         write_durably(marker, content, mode=0o644)
 
 
@@ -533,7 +536,7 @@ def upgrade_marker_format(path: Path) -> None:
     Raises StoreDirectoryError and OSError.
     """
     marker = path / "ostraka.json"
-    if not marker.exists():
+    if not path_exists(marker):
         return  # the next start rebuilds a lost marker in the current format
     content = read_checked_json(marker)
     try:
@@ -648,10 +651,10 @@ def _restore_secrets(path: Path, drives: Sequence[DriveSetting], cluster_id: byt
     if store_secrets is None:
         return
     key, credentials = path / "cluster.key", path / "credentials.json"
-    if not key.exists() or not includes_key(key.read_bytes(), store_secrets.cluster_key):
+    if not path_exists(key) or not includes_key(key.read_bytes(), store_secrets.cluster_key):
         log.warning("%s was damaged or missing and is restored from the copy on the drives", key)
         write_durably(key, store_secrets.cluster_key)
-    if store_secrets.credentials is not None and credentials.exists():
+    if store_secrets.credentials is not None and path_exists(credentials):
         try:
             read_checked_json(credentials)
         except DamagedFileError:

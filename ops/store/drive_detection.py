@@ -9,6 +9,7 @@ from pathlib import Path
 
 from ops.runtime.mounts import MOUNT_TABLE, Mount, read_mounts
 from placement.drive_classes import HDD, SSD
+from placement.runtime.paths import is_symbolic_link, path_exists
 
 SYSFS = Path("/sys")
 _LAYERS_MAX = 16
@@ -28,7 +29,9 @@ def detect_drive_class(
     device = sysfs / "dev/block" / f"{os.major(number)}:{os.minor(number)}"
     try:
         # btrfs uses device numbers of its own.
-        devices = [device] if device.exists() else _find_devices(path, sysfs, read_mounts(mounts))
+        devices = (
+            [device] if path_exists(device) else _find_devices(path, sysfs, read_mounts(mounts))
+        )
         rotates = any(_rotates(each.resolve(), _LAYERS_MAX) for each in devices)
     except OSError:
         return HDD
@@ -42,7 +45,7 @@ def _find_devices(path: str, sysfs: Path, mounts: list[Mount]) -> list[Path]:
         return []
     name = os.path.basename(os.path.realpath(mount.source))
     for members in sysfs.glob("fs/btrfs/*/devices"):
-        if (members / name).exists():
+        if path_exists(members / name):
             return list(members.iterdir())
     return [sysfs / "class/block" / name]
 
@@ -57,7 +60,7 @@ def _resolve_local_links(path: str, mounts: list[Mount]) -> Path:
             mount.source.startswith("/dev/") or mount.filesystem in ("overlay", "tmpfs", "zfs")
         ):
             break
-        if resolved.is_symlink():
+        if is_symbolic_link(resolved):
             names[:0] = resolved.readlink().parts
             resolved, links = resolved.parent, links + 1
     return resolved.joinpath(*names)
@@ -71,7 +74,7 @@ def _find_mount(path: Path, mounts: list[Mount]) -> Mount | None:
 
 def _rotates(device: Path, layers_left: int) -> bool:
     """Return whether any disk under a sysfs block device rotates. Raises OSError."""
-    if (device / "partition").exists():
+    if path_exists(device / "partition"):
         device = device.parent
     if layers_left and (lower := list((device / "slaves").glob("*"))):
         return any(_rotates(one.resolve(), layers_left - 1) for one in lower)

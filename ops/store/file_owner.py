@@ -5,6 +5,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from placement.runtime.paths import is_directory
+
 
 def switch_to_directory_owner(directory: Path) -> None:
     """If running as root, permanently switch to the user and group that own the directory.
@@ -12,7 +14,7 @@ def switch_to_directory_owner(directory: Path) -> None:
     The service can then open the files that this process creates. Nothing changes if the directory
     is missing or owned by root. Raises PermissionError if the switch is not permitted.
     """
-    if os.geteuid() != 0 or not directory.is_dir():
+    if os.geteuid() != 0 or not is_directory(directory):
         return
     owner = directory.stat()
     if owner.st_uid == 0:

@@ -12,6 +12,7 @@ from placement.key_chain import (
     includes_key,
     is_intact_key,
 )
+from placement.runtime.paths import path_exists
 from placement.runtime.user_files import (
     UserFileError,
     parse_key_file,
@@ -28,7 +29,7 @@ def read_cluster_key(path: Path) -> bytes:
     key, rotated = _read_key(path), os.environ.get(ROTATED_SECRETS)
     if rotated and str(path) == os.environ.get(CLUSTER_KEY_FILE):
         file = Path(rotated, "cluster.key")
-        if file.exists() and includes_key(successor := _read_key(file), key):
+        if path_exists(file) and includes_key(successor := _read_key(file), key):
             return successor
     return key
 

@@ -16,6 +16,7 @@ from ops.store.directory import (
     write_durably,
 )
 from placement.runtime.clock import Randomness
+from placement.runtime.paths import path_exists
 from storage_node.formats.checked_fields import has_checksum, has_valid_checksum, with_checksum
 
 _CURRENT_ROOT_KEY_NAME = "current-root-access-key"
@@ -36,7 +37,7 @@ def root_credentials(
     if given is not None:
         return given, False
     path, print_pending = directory.path / "credentials.json", directory.run / _PRINT_PENDING_NAME
-    if path.exists():
+    if path_exists(path):
         try:
             content = read_checked_json(path)
             stored = validate_credentials(content["access_key"], content["secret_key"])
@@ -44,7 +45,7 @@ def root_credentials(
             if not has_checksum(content):
                 with contextlib.suppress(OSError):
                     write_credentials(path, stored)
-            return stored, print_pending.exists()
+            return stored, path_exists(print_pending)
         except DamagedFileError as error:
             raise StoreDirectoryError(
                 f"{error}: restore it from a copy, or remove it to generate new root credentials"
@@ -94,7 +95,7 @@ def load_credentials(path: Path) -> Credentials:
             f"{file} is readable only by the store's user: run this as that user, or with sudo"
         ) from None
     except FileNotFoundError:
-        if any((path / stage.value).exists() for stage in MigrationStage):
+        if any(path_exists(path / stage.value) for stage in MigrationStage):
             raise ConfigError(
                 f"{path} has no stored root credentials because the store gets them from its "
                 f"environment: set {ROOT_ACCESS_KEY} and {ROOT_SECRET_KEY}"

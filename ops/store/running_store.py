@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 
 from ops.store.directory import MigrationStage
+from placement.runtime.paths import is_regular_file
 from storage_node.formats.checked_fields import has_checksum, has_valid_checksum, with_checksum
 
 PORTS_NAME = "ports.json"
@@ -65,7 +66,7 @@ def find_running_stores() -> list[Path]:
     found = {
         directory
         for directory in _directories_with_sockets()
-        if (directory / MigrationStage.SERVED.value).is_file()
+        if is_regular_file(directory / MigrationStage.SERVED.value)
         and os.access(directory / "run", os.R_OK | os.X_OK)
     }
     return sorted(found)

@@ -46,6 +46,7 @@ OPTIONAL_CALL_DOORS = {
     Path("placement/runtime/system_calls.py"),
     Path("placement/runtime/malloc.py"),
 }
+LENIENT_PATH_CHECKS = {"exists", "is_dir", "is_file", "is_symlink"}
 BROUGHT_BY_FASTAPI = {"pydantic"}
 """Dependencies that FastAPI installs and that are part of its interface."""
 
@@ -164,6 +165,21 @@ def uses_of_optional_calls(module: ast.Module) -> Iterator[str]:
 def test_optional_system_calls_are_made_only_where_they_have_fallbacks() -> None:
     found = {path: list(uses_of_optional_calls(tree(path))) for path in FILES}
     assert {path for path, uses in found.items() if uses} == OPTIONAL_CALL_DOORS
+
+
+def uses_of_lenient_path_checks(module: ast.Module) -> Iterator[str]:
+    """Yield the checks of `pathlib` that hide errors. Those of an `entry` of `os.scandir` do not."""
+    for node in nodes_of(module):
+        match node:
+            case ast.Call(func=ast.Attribute(value=owner, attr=name), args=[]):
+                if name in LENIENT_PATH_CHECKS and ast.unparse(owner) != "entry":
+                    yield f"{name} in line {node.lineno}"
+
+
+def test_a_path_that_cannot_be_examined_is_not_taken_for_absent() -> None:
+    """Use `placement.runtime.paths` instead. The examples cannot import it."""
+    found = {path: list(uses_of_lenient_path_checks(tree(path))) for path in FILES}
+    assert {path for path, uses in found.items() if uses} == {Path("ops/examples/mirror_bucket.py")}
 
 
 def module_name(path: Path) -> str:

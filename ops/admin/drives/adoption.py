@@ -15,6 +15,7 @@ from ops.store.directory import MigrationStage, StoreDirectory
 from ops.store.drive_reports import USABLE_CONDITIONS
 from placement.ids import DriveId, Slot
 from placement.runtime.clock import SystemRandomness
+from placement.runtime.paths import is_directory
 from storage_node.drive.supervisor import REOPEN_SECONDS_MAX
 from storage_node.formats.identity import ALLOWED_IN_EMPTY_DRIVE, DriveIdentity, create_identity
 from storage_node.io.files import OsFileLayer, fsync_directory
@@ -144,7 +145,7 @@ def require_usable_replacement(path: Path, dead: DeadDrive, *, no_mount: bool) -
         raise DriveReplacementError(
             f"the drive {path} is online and in use", "drive_already_in_use", path=str(path)
         )
-    if not path.is_dir():
+    if not is_directory(path):
         raise DriveReplacementError(
             f"{path} is not a directory: mount the new drive there first",
             "not_a_directory",

@@ -34,6 +34,7 @@ from ops.store.file_owner import switch_to_directory_owner
 from ops.store.key_file import read_cluster_key
 from ops.text.units import size_text
 from placement.errors import MetastoreUnavailable
+from placement.runtime.paths import is_directory, path_exists
 
 ROTATION_WAIT_SECONDS = 90
 _LOAD_SECONDS = 1800.0
@@ -63,9 +64,9 @@ def create(
 
     The metadata is at most half a minute old. Keep the file safe: it contains the keys to all data.
     """
-    if file.exists():
+    if path_exists(file):
         raise OperationFailed(f"{file} exists already: name a new file")
-    if not file.absolute().parent.is_dir():
+    if not is_directory(file.absolute().parent):
         raise OperationFailed(
             f"the directory {file.absolute().parent} does not exist: create it first"
         )
@@ -206,7 +207,7 @@ def _read_secret_files(
             "name the cluster key: --cluster-key-file FILE, or --dir DIR on one machine"
         )
     secrets = {KEY_NAME: read_cluster_key(key_path)}
-    if store is not None and (store / CREDENTIALS_NAME).exists():
+    if store is not None and path_exists(store / CREDENTIALS_NAME):
         secrets[CREDENTIALS_NAME] = (store / CREDENTIALS_NAME).read_bytes()
     return secrets
 

@@ -13,6 +13,7 @@ from ops.processes.node.drives import read_cluster_id
 from ops.rebuild.backup_file import CREDENTIALS_NAME, KEY_NAME, BackupFile
 from ops.store.directory import MACHINE_NAME, lock_store, write_durably
 from placement.key_chain import includes_key, is_intact_key
+from placement.runtime.paths import is_directory, path_exists
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,11 +34,11 @@ def restore_directory(backup: BackupFile, directory: Path) -> RestoreResult:
     backup. Raises OperationFailed, StoreDirectoryError, ConfigError and OSError.
     """
     key = backup.read_cluster_key()
-    if (directory / MACHINE_NAME).exists():
+    if path_exists(directory / MACHINE_NAME):
         return _restore_machine_key(backup, key, directory)
     with contextlib.ExitStack() as held:
         cluster_id = None
-        if directory.is_dir():
+        if is_directory(directory):
             lock, cluster_id = lock_store(directory)
             held.callback(os.close, lock)
         _require_same_store(backup, key, directory, cluster_id)
@@ -45,9 +46,9 @@ def restore_directory(backup: BackupFile, directory: Path) -> RestoreResult:
         directory.mkdir(parents=True, exist_ok=True)
         metadata.parent.mkdir(mode=0o700, exist_ok=True)
         is_restored, former = _write_cluster_key(directory / KEY_NAME, key)
-        if CREDENTIALS_NAME in backup.names() and not (directory / CREDENTIALS_NAME).exists():
+        if CREDENTIALS_NAME in backup.names() and not path_exists(directory / CREDENTIALS_NAME):
             write_durably(directory / CREDENTIALS_NAME, backup.read(CREDENTIALS_NAME))
-        if is_restored and metadata.exists():
+        if is_restored and path_exists(metadata):
             return RestoreResult(None, is_restored, former)
         return RestoreResult(backup.restore(str(metadata), key, keep=True), is_restored, former)
 
@@ -98,7 +99,7 @@ def _write_cluster_key(file: Path, key: bytes) -> tuple[bool, Path | None]:
         return False, None
     if present:
         names = (file.with_name(f"{file.name}.replaced-{number}") for number in itertools.count(1))
-        former = next(name for name in names if not name.exists())
+        former = next(name for name in names if not path_exists(name))
         write_durably(former, present)
     write_durably(file, key)
     return True, former

@@ -22,6 +22,7 @@ from ops.config.gateway import check_admin_url
 from ops.store.root_credentials import load_credentials
 from ops.store.running_store import PORTS_NAME, find_running_stores, read_ports
 from placement.runtime.clock import SystemClock
+from placement.runtime.paths import is_directory
 from placement.runtime.tls import TlsFiles, client_context
 from placement.runtime.user_files import UserFileError
 
@@ -91,7 +92,7 @@ def find_admin_port(url: str, directory: Path | None) -> AdminAddress:
     try:
         credentials = load_credentials(directory)
     except ConfigError:
-        if given is None or not directory.is_dir():
+        if given is None or not is_directory(directory):
             raise
         credentials = given
     ports = read_ports(directory)
@@ -217,9 +218,9 @@ def _send_with_tls_fallback(
     plain = connect(parts.netloc, parts.scheme, admin.tls_cert, timeout_seconds)
     try:
         return _send_request(plain, request)
-    except (ConnectionRefusedError, TimeoutError):
+    except ConnectionRefusedError, TimeoutError:
         raise
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         if admin.url != URL_DEFAULT:
             raise
         context = ssl._create_unverified_context()  # noqa: S323, SLF001

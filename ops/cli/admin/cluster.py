@@ -31,6 +31,7 @@ from placement.cluster_map import PARTITION_COUNTS, PARTITIONS_DEFAULT, ClusterM
 from placement.map_changes import balance, with_scheme
 from placement.membership.records import NodeRecord
 from placement.runtime.clock import SystemRandomness
+from placement.runtime.paths import path_exists
 from placement.schemes import Scheme
 
 node_app = typer.Typer(help="List a cluster's nodes.", no_args_is_help=True)
@@ -44,7 +45,7 @@ def key(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The key file to create.")],
 ) -> None:
     """Create a cluster key: 32 random bytes in a new file with mode 0600."""
-    if file.exists():
+    if path_exists(file):
         raise OperationFailed(f"{file} exists already")
     try:
         write_durably(file, SystemRandomness().token(32))
@@ -129,7 +130,7 @@ def init(
 
 def _require_creatable_file(file: Path) -> None:
     """Raise ConfigError if the file exists or cannot be created."""
-    if file.exists():
+    if path_exists(file):
         raise ConfigError(f"{file} exists already")
     if not os.access(file.absolute().parent, os.W_OK):
         raise ConfigError(f"{file} cannot be written: its directory is missing or not writable")

@@ -8,7 +8,7 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 import typer
@@ -31,6 +31,7 @@ from ops.store.file_owner import switch_to_directory_owner
 from ops.store.running_store import find_running_stores
 from placement.drive_classes import DRIVE_CLASSES
 from placement.runtime.clock import SystemRandomness
+from placement.runtime.paths import path_exists
 from storage_node.formats.identity import IDENTITY_NAME
 
 CHANGE_TIMEOUT_SECONDS = 90.0
@@ -38,7 +39,6 @@ CHANGE_TIMEOUT_SECONDS = 90.0
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would happen, change nothing.")]
 DRIVES_HELP = "A drive as `drive list` shows it: the start of its id, its slot number, NODE:PATH, or its path under `serve`."
 Drives = Annotated[list[str], typer.Argument(metavar="DRIVE", help=DRIVES_HELP)]
-T = TypeVar("T")
 
 app = typer.Typer(
     help="List, add, drain and replace drives.\n\n"
@@ -208,7 +208,7 @@ def change_drives(
     print_result(result, as_json=options.as_json, with_warnings=change.change != "remove")
 
 
-def call_drive_service(
+def call_drive_service[T](
     cluster: ClusterOptions, action: Callable[[DriveService], Awaitable[T]]
 ) -> T:
     """Connect to a cluster's etcd and nodes, and call its drive service in this process."""
@@ -272,7 +272,7 @@ def _declare_out_while_stopped(
 
 def _mark_lost_in_stopped_store(path: Path, wanted: Sequence[str], *, dry_run: bool) -> list[str]:
     """Record drives as lost in a stopped store's directory, and return all lost drives' paths."""
-    if not (path / "ostraka.json").exists():
+    if not path_exists(path / "ostraka.json"):
         raise OperationFailed(f"{path} is not a store: it has no ostraka.json")
     switch_to_directory_owner(path)
     directory = open_directory(path.absolute(), (), SystemRandomness())

@@ -15,6 +15,7 @@ from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
 from ops.machine.directory import MachineDirectory
 from ops.store.directory import MigrationStage
+from placement.runtime.paths import path_exists
 
 
 def migrate(
@@ -50,7 +51,7 @@ def migrate(
         cancel_store_conversion(machine)
         _show_cancelled(path, as_json=as_json)
         return
-    if not any((path / stage.value).exists() for stage in MigrationStage):
+    if not any(path_exists(path / stage.value) for stage in MigrationStage):
         raise ConfigError(f"{path} is not a store of `ostraka serve`")
     settings = ClusterOptions(
         etcd=etcd,

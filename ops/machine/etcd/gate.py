@@ -12,6 +12,7 @@ from typing import Final
 from ops.machine import certificates
 from ops.machine.directory import MachineDirectory
 from ops.store.directory import write_durably
+from placement.runtime.paths import is_symbolic_link
 
 _UNVERIFIED_NAME: Final = "unverified.invalid"
 
@@ -53,18 +54,18 @@ class ClientGate:
         OSError.
         """
         try:
-            if not self.path.is_symlink():
+            if not is_symbolic_link(self.path):
                 certificate = self.path.read_bytes()
                 certificates.verify_issuer(certificate, self._directory.ca_certificate.read_bytes())
                 certificates.verify_key(self._directory.key.read_bytes(), certificate)
                 if certificates.needs_renewal(certificate, now_ns):
                     self.close(now_ns)
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             self.close(now_ns)
 
     def current_block_id(self) -> bytes | None:
         """Return an id that changes each time etcd's clients are blocked, or None if unblocked."""
         try:
-            return None if self.path.is_symlink() else self.path.read_bytes()
+            return None if is_symbolic_link(self.path) else self.path.read_bytes()
         except FileNotFoundError:
             return None

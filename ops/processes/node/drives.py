@@ -18,6 +18,7 @@ from placement.map_changes import replace
 from placement.membership.drive_paths import expected_drives
 from placement.membership.records import DriveRecord, ServedDrive
 from placement.metastore.interface import Metastore
+from placement.runtime.paths import is_directory
 from storage_node.drive.lock import in_use_message, is_drive_locked
 from storage_node.drive.supervisor import DriveConfig
 from storage_node.formats.identity import (
@@ -171,7 +172,7 @@ def _read_drive_identity(path: str, probe: DriveDirectoryProbe) -> DriveIdentity
     if not probe.is_responsive:
         raise _DriveUnreadable(f"drive {path} does not respond")
     try:
-        if not Path(path).is_dir():
+        if not is_directory(Path(path)):
             raise _DriveUnreadable(f"drive {path} is not a directory")
         return read_identity(OsFileLayer(), path)
     except IdentityDamaged as error:  # the drive's segments may still identify it

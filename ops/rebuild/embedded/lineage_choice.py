@@ -19,6 +19,7 @@ from placement.metastore.sqlite.lineage import (
     MetadataCopy,
     RecoveryOption,
 )
+from placement.runtime.paths import is_directory, path_exists
 from storage_node.formats.checked_fields import has_valid_checksum, with_checksum
 from storage_node.formats.layout import SEGMENTS
 
@@ -30,11 +31,11 @@ log = logging.getLogger("ostraka.metadata")
 
 def record_choice(directory: Path, drive: Path | None) -> None:
     """Save the choice to keep the metadata of `drive`, or DIR if None. Raises OperationFailed."""
-    if not (directory / "run").is_dir():
+    if not is_directory(directory / "run"):
         raise OperationFailed(
             f"{directory} is not a store: give --dir the directory of `ostraka serve`"
         )
-    if drive is not None and not (drive / SEGMENTS).is_dir():
+    if drive is not None and not is_directory(drive / SEGMENTS):
         raise OperationFailed(
             f"{drive} is not a drive: give --drive the path that `ostraka serve` printed"
         )
@@ -66,7 +67,7 @@ def read_choice(directory: Path) -> str | None:
 def remove_choice(directory: Path) -> None:
     """Delete the operator's choice of metadata copy, so that it applies once. Raises OSError."""
     file = directory / "run" / CHOICE_NAME
-    if file.exists():
+    if path_exists(file):
         file.unlink()
         flush_directory(file.parent)
 

@@ -39,6 +39,7 @@ from placement.metastore.sqlite.lineage import (
     reconcile_copies,
 )
 from placement.metastore.sqlite.log_state import LogPosition, MetadataFileState, read_file_state
+from placement.runtime.paths import path_exists
 from storage_node.drive.lock import DriveLock, PrelockedFiles, in_use_message
 from storage_node.formats.identity import DriveIdentity, DriveRejected, read_identity
 from storage_node.io.files import OsFileLayer
@@ -211,7 +212,7 @@ def _reject_wrong_key(
             return False
 
     key_file = directory / "cluster.key"
-    is_given = not key_file.exists()
+    is_given = not path_exists(key_file)
     if not (is_given or is_disputed) or not any(run_on_drives(has_foreign_log, drives).values()):
         return
     if is_given:

@@ -26,6 +26,7 @@ from placement.metastore.interface import Metastore, Put, Txn, key_unchanged_con
 from placement.metastore.key_watch import KeyWatch
 from placement.runtime.attempts import Attempts
 from placement.runtime.clock import Clock, SystemClock, SystemRandomness, pause_until_tick
+from placement.runtime.paths import path_exists
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 from placement.runtime.system_calls import open_uptime_clock
 from storage_node.drive.recovery import read_boot_id
@@ -50,7 +51,7 @@ class MachineClocks:
         self.wall_ns: Callable[[], int] = SystemClock.now_ns
         self.uptime_ns: Callable[[], int] = open_uptime_clock()
         self.boot_id = read_boot_id() or SystemRandomness().token(16).hex()
-        if (offsets := Path("/proc/self/timens_offsets")).exists():  # a container's own uptime
+        if path_exists(offsets := Path("/proc/self/timens_offsets")):  # a container's own uptime
             self.boot_id = " ".join((self.boot_id, *offsets.read_text().split()))
 
 

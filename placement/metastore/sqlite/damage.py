@@ -15,6 +15,7 @@ from placement.metastore.sqlite.check import check_rows
 from placement.metastore.sqlite.rows import load_schema, raise_on_text_value
 from placement.metastore.sqlite.saved_sums import discard_sums
 from placement.metastore.sqlite.tables import read_header
+from placement.runtime.paths import path_exists
 
 DAMAGE_MARKER_SUFFIX = ".damaged"
 """The suffix of the marker file that a reader creates when it finds the database corrupt."""
@@ -41,7 +42,7 @@ def is_corruption_error(error: BaseException | None) -> bool:
 def mark_damaged_if_corrupt(path: str, error: BaseException) -> None:
     """Create the damage marker for the database at `path` if `error` indicates corruption."""
     marker = Path(path + DAMAGE_MARKER_SUFFIX)
-    if is_corruption_error(error) and not marker.exists():
+    if is_corruption_error(error) and not path_exists(marker):
         log.critical("%s is damaged (%s); it will be rebuilt", path, error)
         with contextlib.suppress(OSError):
             marker.touch()
@@ -68,7 +69,7 @@ def confirm_damage(path: str) -> bool:
     This checks the whole file, and removes the marker if the file is intact.
     """
     marker = Path(path + DAMAGE_MARKER_SUFFIX)
-    if not marker.exists():
+    if not path_exists(marker):
         return False
     try:
         with closing(sqlite3.connect(path)) as connection:

@@ -48,6 +48,7 @@ from placement.metastore.sqlite.tables import (
 )
 from placement.metastore.sqlite.upgrade import upgrade_tables
 from placement.metastore.transactions import EVERYTHING_AFTER
+from placement.runtime.paths import path_exists
 
 INITIAL_RECORD_KEYS_MAX = 500
 _NO_TERM = TermId(0, 0)
@@ -113,9 +114,9 @@ def read_file_state(
     all rows first, which is slow. Raises sqlite3.Error, OSError and MetastoreUnavailable.
     """
     mode = "mode=ro"
-    if not Path(f"{path}-wal").exists():
+    if not path_exists(Path(f"{path}-wal")):
         mode += "&immutable=1"  # even a read-only connection would create that file
-    elif Path(f"{path}-shm").exists():
+    elif path_exists(Path(f"{path}-shm")):
         mode += "&readonly_shm=1"
     with closing(sqlite3.connect(f"{Path(path).as_uri()}?{mode}", uri=True)) as connection:
         connection.text_factory = raise_on_text_value

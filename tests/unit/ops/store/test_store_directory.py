@@ -1,5 +1,7 @@
 """The directory of `serve` and the drives that it lists."""
 
+import contextlib
+import errno
 import os
 from dataclasses import replace
 from pathlib import Path
@@ -167,3 +169,18 @@ def test_drives_of_a_running_store_are_reported_as_in_use(tmp_path: Path) -> Non
     files.close(lock)
     with pytest.raises(StoreDirectoryError, match="whose directory is lost"):
         open_directory(tmp_path / "other", drives, SystemRandomness())
+
+
+def test_a_key_that_cannot_be_examined_is_not_replaced(tmp_path, monkeypatch):
+    key, stat = tmp_path / "cluster.key", os.stat
+    key.write_bytes(b"k" * 32)
+
+    def stat_on_a_failing_disk(path, **options):
+        if str(path) == str(key):
+            raise OSError(errno.EIO, os.strerror(errno.EIO), str(path))
+        return stat(path, **options)
+
+    with monkeypatch.context() as patch, contextlib.suppress(OSError, StoreDirectoryError):
+        patch.setattr(os, "stat", stat_on_a_failing_disk)
+        os.close(open_directory(tmp_path, (), SystemRandomness()).lock)
+    assert key.read_bytes() == b"k" * 32
