@@ -108,9 +108,13 @@ def open_index(
     except IndexDamaged as error:
         raise OSError(f"cannot create an index in {root}: {error}") from error
     next_segment = segments[-1] + 1 if segments else 1
-    if not segments and not _has_shard_files(files, root):
-        mark_index_valid_until_reboot(index, boot, drive)
-        return OpenedIndex(index, {}, None, next_segment, IndexValidity.WHOLE, ReplayResult())
+    try:
+        if not segments and not _has_shard_files(files, root):
+            mark_index_valid_until_reboot(index, boot, drive)
+            return OpenedIndex(index, {}, None, next_segment, IndexValidity.WHOLE, ReplayResult())
+    except BaseException:
+        index.abandon()
+        raise
     return OpenedIndex(
         index, {}, None, next_segment, IndexValidity.NONE, ReplayResult(), was_damaged
     )

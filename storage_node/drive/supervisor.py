@@ -35,6 +35,7 @@ from storage_node.drive.identification import (
 )
 from storage_node.drive.lock import DriveLock
 from storage_node.drive.recovery import (
+    OpenedIndex,
     apply_replay,
     apply_shard_recount,
     finish_rebuild,
@@ -256,7 +257,7 @@ class DriveSupervisor:
             paths = ", ".join(sorted(pending[opening].path for opening in late))
             log.warning("startup is waiting for drives that are not responding: %s", paths)
 
-    async def _finish_opening(self, slot: DriveSlot, opening: "asyncio.Task[None]") -> None:
+    async def _finish_opening(self, slot: DriveSlot, opening: asyncio.Task[None]) -> None:
         try:
             await opening
         except DriveRejected as error:
@@ -575,6 +576,19 @@ class DriveSupervisor:
             # After a drive failure, the page cache may hold data that is not on disk.
             continue_segment=not slot.was_opened,
         )
+        try:
+            drive = self._create_drive(slot, identity, status, opened)
+        except BaseException:
+            opened.index.abandon()
+            raise
+        slot.boot = boot
+        return drive, segments, drive.health.is_rebuilding
+
+    def _create_drive(
+        self, slot: DriveSlot, identity: DriveIdentity, status: FileStatus, opened: OpenedIndex
+    ) -> Drive:
+        """Create the drive for an opened index. Blocks. Raises OSError and IndexDamaged."""
+        files, root, config = self._files, slot.path, self._config
         if opened.was_damaged:
             slot.repairs[interface.INDEX_REBUILT] += 1
         segment_log = SegmentLog(
@@ -602,18 +616,13 @@ class DriveSupervisor:
             run=self._node_run,
             call_seconds=self._call_seconds,
         )
-        try:
-            record_opening(drive, opened.replay, self._randomness.token(OPENING_ID_SIZE_BYTES))
-            is_counted = opened.trust is not IndexValidity.EARLIER and opened.index.is_counted
-            slot.count = None if is_counted else ShardCounter(opened.index)
-        except IndexDamaged:
-            opened.index.abandon()
-            raise
+        record_opening(drive, opened.replay, self._randomness.token(OPENING_ID_SIZE_BYTES))
+        is_counted = opened.trust is not IndexValidity.EARLIER and opened.index.is_counted
+        slot.count = None if is_counted else ShardCounter(opened.index)
         if not drive.health.is_rebuilding:
             slot.index_size_bytes = 0
         apply_replay(drive, opened.replay)
-        slot.boot = boot
-        return drive, segments, drive.health.is_rebuilding
+        return drive
 
     async def _recount_shards(self, slot: DriveSlot, drive: Drive, count: ShardCounter) -> None:
         try:
@@ -685,7 +694,7 @@ class DriveSupervisor:
         return tuple(slot.report() for slot in self._drive_slots)
 
 
-def _log_task_failure(task: "asyncio.Task[Any]") -> None:
+def _log_task_failure(task: asyncio.Task[Any]) -> None:
     error = None if task.cancelled() else task.exception()
     if error is not None:
         log.critical("drive maintenance failed", exc_info=error)

@@ -200,7 +200,11 @@ class ShardIndex:
         self._preloaded: dict[bytes, bytes] = {}
         """Copies of rows of the file. Changes in memory take precedence until they are written."""
         self._marks: dict[bytes, bool] = {}
-        self.reload()
+        try:
+            self.reload()
+        except BaseException:
+            self.abandon()
+            raise
 
     def _load_shard_count(self) -> None:
         """Load the stored shard count, which avoids a full table scan.

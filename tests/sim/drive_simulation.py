@@ -71,7 +71,7 @@ class HoldingOffload(InlineBlockingExecutor):
         self.reached = asyncio.Event()
         self._waiting: list[Callable[[], None]] = []
 
-    def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":
+    def __call__(self, work: Callable[[], T]) -> asyncio.Future[T]:
         if not self.held or self.held not in work.__qualname__:
             return super().__call__(work)
         ended: asyncio.Future[T] = asyncio.get_running_loop().create_future()
@@ -150,6 +150,9 @@ class DriveSimulation:
         """Kill the node without a clean shutdown."""
         self.node._committer._task.cancel()
         await asyncio.sleep(0)
+        self.abandon_indexes()
+
+    def abandon_indexes(self) -> None:
         for drive in list(self.node._supervisor.drives.values()):
             drive.index.abandon()
         for slot in self.node._supervisor._drive_slots:
@@ -381,7 +384,11 @@ def run_drive_simulation(
     world = DriveSimulation(directory, seed)
     world.files.skipped = skipped
     harsh = seed % 3 == 2 if harsh is None else harsh
-    asyncio.run(world.run(40, harsh=harsh, vanishes=not skipped and seed % 2 == 1))
+    try:
+        asyncio.run(world.run(40, harsh=harsh, vanishes=not skipped and seed % 2 == 1))
+    except DataLoss:
+        world.abandon_indexes()
+        raise
     return world
 
 

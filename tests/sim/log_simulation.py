@@ -147,12 +147,12 @@ class LogSimulation:
             ):
                 return
         since = LogPosition(0, TermId(1, 0))
-        draft = MetadataDraft(str(self.path), CLUSTER)
-        found = self._read(since)
-        require_drives(found)
-        if log_recovery.apply_log_to_draft(draft, found, since, lambda kv: True) is None:
-            raise MetadataViolation("the log is incomplete")
-        draft.finish(f"{self.path}.older")
+        with MetadataDraft(str(self.path), CLUSTER) as draft:
+            found = self._read(since)
+            require_drives(found)
+            if log_recovery.apply_log_to_draft(draft, found, since, lambda kv: True) is None:
+                raise MetadataViolation("the log is incomplete")
+            draft.finish(f"{self.path}.older")
 
     async def open(self, operations: int | None = None, first: Txn | None = None) -> None:
         """Recover and start the store.

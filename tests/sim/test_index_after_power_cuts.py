@@ -27,7 +27,11 @@ def run_with_seeds(
         (directory / str(seed)).mkdir()
         world = DriveSimulation(directory / str(seed), seed)
         await world.open()
-        await body(world)
+        try:
+            await body(world)
+        except DataLoss:
+            world.abandon_indexes()
+            raise
         await world.node.close()
 
     for seed in SEEDS:
