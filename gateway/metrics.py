@@ -21,14 +21,14 @@ class Histogram(msgspec.Struct, array_like=True):
     total: float = 0.0
 
     @classmethod
-    def empty(cls) -> "Histogram":
+    def empty(cls) -> Histogram:
         return cls([0] * (len(LATENCY_BOUNDS_SECONDS) + 1))
 
     def observe(self, value: float) -> None:
         self.counts[bisect_left(LATENCY_BOUNDS_SECONDS, value)] += 1
         self.total += value
 
-    def add(self, other: "Histogram") -> None:
+    def add(self, other: Histogram) -> None:
         self.counts = [a + b for a, b in zip(self.counts, other.counts, strict=True)]
         self.total += other.total
 
@@ -81,7 +81,7 @@ class RequestCounts(msgspec.Struct, array_like=True):
             self.operations[name] = counts
         return counts
 
-    def add(self, other: "RequestCounts") -> None:
+    def add(self, other: RequestCounts) -> None:
         for name, theirs in other.operations.items():
             ours = self.operation(name)
             for code, count in theirs.codes.items():

@@ -52,7 +52,7 @@ class _StoredMap(msgspec.Struct, frozen=True, array_like=True):
     epoch: int
     partition_count: int
     scheme: tuple[int, int, int]
-    drives: list["_StoredDrive"]
+    drives: list[_StoredDrive]
     open_epochs: list[int]
     lineage: list[int] = []
     classes: list[tuple[str, int, int, int]] = []
@@ -322,7 +322,7 @@ class ClusterMap:
         return prefix + bytes([FORMAT_VERSION]) + msgspec.msgpack.encode(fields)
 
     @classmethod
-    def decode(cls, data: bytes) -> "ClusterMap":
+    def decode(cls, data: bytes) -> ClusterMap:
         """Parse a stored map. Raises ValueError, or MetadataFormatTooNew if a newer release wrote it."""
         stored_format = 0
         if data and BUCKET_HISTORY_FORMAT <= data[0] + 1 <= NEWEST_FORMAT:

@@ -2,14 +2,12 @@
 
 import math
 from collections.abc import Callable, Hashable, Sequence
-from typing import TypeVar
 
 from placement.cluster_map import MapDrive
 
 _BISECTION_STEPS = 60
 _ShardCountDistribution = tuple[tuple[float, int], ...]
 """A distribution of shard counts, as pairs of (fraction of partitions, shards in the domain)."""
-K = TypeVar("K", bound=Hashable)
 
 
 def fair_shares(drives: Sequence[MapDrive], width: int) -> list[float]:
@@ -35,7 +33,7 @@ def fair_shares(drives: Sequence[MapDrive], width: int) -> list[float]:
     return shares
 
 
-def _split_by_domain(
+def _split_by_domain[K: Hashable](
     counts: _ShardCountDistribution,
     indexes: Sequence[int],
     drives: Sequence[MapDrive],

@@ -49,7 +49,7 @@ def load_bundled_isal() -> IsalLibrary | None:
     for path in sorted(directory.glob("libisal*.so*")):
         try:
             return IsalLibrary(path)
-        except (OSError, AttributeError):
+        except OSError, AttributeError:
             continue
     return None
 

@@ -29,7 +29,7 @@ from array import array
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING, NamedTuple, TypeVar, overload
+from typing import TYPE_CHECKING, NamedTuple, overload
 
 import xxhash
 
@@ -86,7 +86,7 @@ class Placement:
         self,
         cluster: ClusterMap,
         ancestors: Sequence[ClusterMap] = (),
-        known: "Placement | None" = None,
+        known: Placement | None = None,
         drive_class: str = "",
     ) -> None:
         self.map = cluster
@@ -117,31 +117,31 @@ class Placement:
         """The map without its epoch and schemes. Maps with the same layout place all shards alike."""
         return self.map.encode_layout()
 
-    def of_class(self, drive_class: str) -> "Placement":
+    def of_class(self, drive_class: str) -> Placement:
         """Return the placement of the blobs that are bound to a drive class, or to none."""
         return self._by_class.get(drive_class, self)
 
-    def of_blob(self, blob: BlobId) -> "Placement":
+    def of_blob(self, blob: BlobId) -> Placement:
         """Return the placement of the drive class that a blob's id names."""
         return self.of_class(drive_class_of(blob)) if self._by_class else self
 
     @property
-    def of_all_classes(self) -> tuple["Placement", ...]:
+    def of_all_classes(self) -> tuple[Placement, ...]:
         """The placement of the blobs without a drive class, and that of each class."""
         return (self, *self._by_class.values())
 
     def partition(self, blob: BlobId) -> Partition:
         return partition_of(blob, self.map.partition_count)
 
-    def write_order(self, blob: BlobId, width: int = 0) -> "DriveOrder":
+    def write_order(self, blob: BlobId, width: int = 0) -> DriveOrder:
         """Return a blob's writable drives. Shard i prefers drive i, and the rest are spares."""
         return self.of_blob(blob).write_order_for_width(self.partition(blob), width)
 
-    def write_order_for_width(self, partition: Partition, width: int = 0) -> "DriveOrder":
+    def write_order_for_width(self, partition: Partition, width: int = 0) -> DriveOrder:
         """Return a partition's `width` preferred drives by shard index, then its spares."""
         return self._order(partition, width, None)
 
-    def read_order(self, blob: BlobId, width: int = 0) -> "DriveOrder":
+    def read_order(self, blob: BlobId, width: int = 0) -> DriveOrder:
         """Return the drives that may hold a blob's shards: writable ones, then draining ones."""
         return self.of_blob(blob)._order(self.partition(blob), width, self._draining)  # noqa: SLF001
 
@@ -203,9 +203,7 @@ class Placement:
             previous = ranked
         return by_epoch
 
-    def _order(
-        self, partition: Partition, width: int, draining: "DriveRanking | None"
-    ) -> "DriveOrder":
+    def _order(self, partition: Partition, width: int, draining: DriveRanking | None) -> DriveOrder:
         preferred = self.preferred_drives(partition, width) if width else ()
         return DriveOrder(preferred, partition, self._tables[-1], self._writable, draining)
 
@@ -223,9 +221,9 @@ class DriveOrder(Sequence[MapDrive]):
         self,
         preferred: tuple[MapDrive, ...],
         partition: Partition,
-        table: "_RankingTable",
+        table: _RankingTable,
         writable: dict[Slot, MapDrive],
-        draining: "DriveRanking | None",
+        draining: DriveRanking | None,
     ) -> None:
         self._preferred = preferred
         self._partition = partition
@@ -274,8 +272,8 @@ class DriveOrder(Sequence[MapDrive]):
 
 
 def _find_or_create_table(
-    cluster: ClusterMap, drive_class: str, known: Iterable["_RankingTable"]
-) -> "_RankingTable":
+    cluster: ClusterMap, drive_class: str, known: Iterable[_RankingTable]
+) -> _RankingTable:
     drives = [drive for drive in cluster.drives if drive_accepts_writes(drive)]
     table: _RankingTable
     if drive_class and (own := cluster.drives_in_class(drive_class)):
@@ -314,7 +312,7 @@ class _TopDriveRows(NamedTuple):
     """The slots of each partition's `length` top-ranked drives, and which rows are computed."""
 
     length: int
-    slots: "array[int]"
+    slots: array[int]
     is_computed: bytearray
 
 
@@ -324,7 +322,7 @@ class TopDrivesCache:
     Several threads may use a table at once: a row is written before it is flagged as computed.
     """
 
-    def __init__(self, ranking: "DriveRanking", partition_count: int) -> None:
+    def __init__(self, ranking: DriveRanking, partition_count: int) -> None:
         self.ranking = ranking
         self.partition_count = partition_count
         drives = ranking.drives
@@ -332,7 +330,7 @@ class TopDrivesCache:
         self._block_rows = 1 << max(HASHES_PER_BLOCK // max(len(drives), 1), 8).bit_length()
         self._prefixes: _TopDriveRows | None = None
 
-    def has_same_rows(self, other: "_RankingTable") -> bool:
+    def has_same_rows(self, other: _RankingTable) -> bool:
         return (
             isinstance(other, TopDrivesCache)
             and self.partition_count == other.partition_count
@@ -419,7 +417,7 @@ class _ClassFirstTable:
             d.slot: (zones[d.placement_zone], hosts[d.placement_zone, d.host]) for d in others
         }
 
-    def has_same_rows(self, other: "_RankingTable") -> bool:
+    def has_same_rows(self, other: _RankingTable) -> bool:
         return (
             isinstance(other, _ClassFirstTable)
             and self._own.has_same_rows(other._own)  # noqa: SLF001 - same class
@@ -469,9 +467,9 @@ class DriveRanking:
         self._is_flat = len(hosts) in (1, count) and len(zones) in (1, count)
         """Whether the failure domains have no effect on the order."""
 
-    def has_same_order_as(self, other: "DriveRanking") -> bool:
+    def has_same_order_as(self, other: DriveRanking) -> bool:
         """Return whether both rankings put the same slots in the same order for all partitions."""
-        same_draws = self._draws == other._draws  # noqa: SLF001 - same class
+        same_draws = self._draws == other._draws
         return same_draws and (self.zones, self.hosts) == (other.zones, other.hosts)
 
     def order(self, partition: Partition) -> tuple[MapDrive, ...]:
@@ -480,7 +478,7 @@ class DriveRanking:
         return tuple([drives[index] for index in ranked])
 
     @cached_property
-    def bulk_ranking(self) -> "BulkRanking":
+    def bulk_ranking(self) -> BulkRanking:
         """An object that ranks these drives for many partitions at once. Using it loads numpy."""
         from placement.partition_tables import BulkRanking
 
@@ -542,8 +540,5 @@ class DriveRanking:
         return chosen + ranked
 
 
-K = TypeVar("K", bound=Hashable)
-
-
-def _number_domains(names: Iterable[K]) -> dict[K, int]:
+def _number_domains[K: Hashable](names: Iterable[K]) -> dict[K, int]:
     return {name: number for number, name in enumerate(dict.fromkeys(names))}

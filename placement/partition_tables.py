@@ -47,7 +47,7 @@ class BulkRanking:
         is_flat: bool,
     ) -> None:
         by_host = np.argsort(hosts, kind="stable")
-        self.drives = [drives[index] for index in by_host]
+        self.drives = [drives[index] for index in by_host.tolist()]
         """The drives, with those of each host next to each other."""
         self._domain = domain
         self._is_flat = is_flat
@@ -98,7 +98,7 @@ class BulkRanking:
     def _max_drives_per_host(self, length: int) -> int:
         """Return the most drives that one host can have in a partition's top `length` drives."""
 
-        def zone_sizes(per_host: int) -> Integers:
+        def zone_sizes(per_host: int) -> Floats:
             return np.bincount(self._host_zones, np.minimum(self._host_sizes, per_host))
 
         sizes, limits = zone_sizes(length), range(1, length + 1)

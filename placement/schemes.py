@@ -37,20 +37,20 @@ class Scheme(msgspec.Struct, frozen=True):
         return self.k + self.m
 
     @property
-    def copies(self) -> "Scheme":
+    def copies(self) -> Scheme:
         """The scheme for small objects: m + 1 full copies, which tolerate as many failures."""
         return Scheme(1, self.m, self.stripe_size_bytes, self.drive_class)
 
-    def on(self, drive_class: str) -> "Scheme":
+    def on(self, drive_class: str) -> Scheme:
         """Return this scheme on another drive class, or on all drives for ""."""
         return Scheme(self.k, self.m, self.stripe_size_bytes, drive_class)
 
-    def covers(self, other: "Scheme") -> bool:
+    def covers(self, other: Scheme) -> bool:
         """Return whether `other` is this scheme or a narrower form of it, on the same drive class."""
         return (self.m, self.drive_class) == (other.m, other.drive_class) and self.k >= other.k
 
     @classmethod
-    def parse(cls, text: str) -> "Scheme":
+    def parse(cls, text: str) -> Scheme:
         """Parse a scheme such as "4+2", or raise ValueError."""
         match = _SCHEME_PATTERN.fullmatch(text)
         if match is None:

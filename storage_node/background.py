@@ -233,7 +233,7 @@ class BackgroundRequests:
         return min(left_bytes, self._budget.step_bytes(drive))
 
 
-async def _gather_or_cancel(work: Sequence[Awaitable[R]]) -> Sequence[R]:
+async def _gather_or_cancel[R](work: Sequence[Awaitable[R]]) -> Sequence[R]:
     """Await all of `work` concurrently. If one part raises, cancel the others."""
     if len(work) == 1:
         return [await work[0]]

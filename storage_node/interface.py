@@ -281,7 +281,7 @@ class NodeInterface(Protocol):
     @property
     def local_reader(self) -> LocalNodeReader | None: ...
 
-    def at_priority(self, priority: int) -> "NodeInterface":
+    def at_priority(self, priority: int) -> NodeInterface:
         """Return a view of this connection whose calls are background work at `priority`.
 
         The node queues these calls for each drive, and serves lower numbers first. Do not close the
@@ -289,7 +289,7 @@ class NodeInterface(Protocol):
         """
         ...
 
-    def as_probe(self) -> "NodeInterface":
+    def as_probe(self) -> NodeInterface:
         """Return a view of this connection for test requests.
 
         They run at once like a client's requests, but background work does not yield to them.

@@ -166,7 +166,7 @@ class Node:
         cpu_pressure: CpuPressure | None = None,
         keeps_log: bool = False,
         check_rejections: Callable[[Sequence[DriveRejected], int], None] = require_usable_drives,
-    ) -> "Node":
+    ) -> Node:
         """Create a node and open its drives. Raises DriveRejected if a drive prevents the start.
 
         `on_adopted(slot, old, new)` is awaited when a known drive's directory gets a new identity.
@@ -451,7 +451,7 @@ class Node:
         began = self._clock.monotonic()
         try:
             return using(drive.reader, read.shard, entry, read.offset, read.length)
-        except (OSError, ShardMismatch):
+        except OSError, ShardMismatch:
             return None
         finally:
             drive.counters.get_seconds += self._clock.monotonic() - began

@@ -155,7 +155,7 @@ class RequestAuthorizer:
 
     def principal_for_copy_source(
         self, bucket: str, key: str, version_id: str | None = None
-    ) -> "Principal":
+    ) -> Principal:
         """Return the principal with an authorizer for reading the source object of a copy."""
         source = RequestAuthorizer(
             self._context, self._request, self.principal, "s3:GetObject", self._operation
@@ -168,7 +168,7 @@ class RequestAuthorizer:
 
     def for_key(
         self, key: str, action: str, version_id: str | None = None, *, if_match: str | None = None
-    ) -> "Principal":
+    ) -> Principal:
         """Return the principal with an authorizer for one object key in the request body."""
         # The request's headers describe its own key.
         operation = self._operation if key == self._request.key else ""

@@ -156,7 +156,7 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
             if self.operation == "PutObjectTagging":
                 return tuple(parse_tagging(self.request.document))
             return parse_tag_text(self._header(TAGGING) or "")
-        except (S3Error, ValueError):
+        except S3Error, ValueError:
             return ()  # the operation rejects the tags when it decodes them
 
     def retention(self) -> tuple[str | None, str | None]:

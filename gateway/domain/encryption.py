@@ -423,7 +423,7 @@ def _parse_encryption_context(headers: Mapping[str, str]) -> str:
     decoded = _decode_base64(text) if len(text) <= CONTEXT_SIZE_BYTES_MAX else None
     try:
         context = json.loads(decoded.decode()) if decoded is not None else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         context = None
     if not isinstance(context, dict) or not all(isinstance(v, str) for v in context.values()):
         raise _invalid_argument(
@@ -438,7 +438,7 @@ def _parse_encryption_context(headers: Mapping[str, str]) -> str:
 def _decode_base64(text: str) -> bytes | None:
     try:
         return base64.b64decode(text.strip(), validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return None
 
 

@@ -5,7 +5,7 @@ order of initiation). Source: S3 API Reference, ListMultipartUploads.
 """
 
 from dataclasses import dataclass, field
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 import msgspec
 
@@ -40,7 +40,7 @@ UploadPosition = PositionAfterUpload | PositionAfterKey | PositionAfterPrefix
 
 
 @dataclass(frozen=True, slots=True)
-class UploadItem(Generic[T]):
+class UploadItem[T]:
     """A multipart upload in a listing. `value` is None if it is completed and must be skipped."""
 
     key: bytes
@@ -49,7 +49,7 @@ class UploadItem(Generic[T]):
 
 
 @dataclass(frozen=True, slots=True)
-class UploadPage(Generic[T]):
+class UploadPage[T]:
     """A page of sorted uploads. `more` is true if further uploads have the prefix."""
 
     items: list[UploadItem[T]]
@@ -74,7 +74,7 @@ class UploadQuery(msgspec.Struct, frozen=True):
 
 
 @dataclass(slots=True)
-class UploadListing(Generic[T]):
+class UploadListing[T]:
     """The result of an upload listing. `next` is where to continue if it is truncated."""
 
     items: list[UploadItem[T]] = field(default_factory=list)
@@ -100,7 +100,7 @@ def position_after_markers(
     return PositionAfterKey(key_marker)
 
 
-async def list_uploads(source: UploadPageSource[T], query: UploadQuery) -> UploadListing[T]:
+async def list_uploads[T](source: UploadPageSource[T], query: UploadQuery) -> UploadListing[T]:
     """List uploads and common prefixes, seeking past a common prefix when a page ends inside it."""
     assert 0 <= query.uploads_max <= UPLOADS_MAX
     listing: UploadListing[T] = UploadListing()

@@ -23,14 +23,14 @@ class UsageAmount(NamedTuple):
     size_bytes: int = 0
     objects: int = 0
 
-    def plus(self, other: "UsageAmount") -> "UsageAmount":
+    def plus(self, other: UsageAmount) -> UsageAmount:
         return UsageAmount(self.size_bytes + other.size_bytes, self.objects + other.objects)
 
-    def minus(self, other: "UsageAmount") -> "UsageAmount":
+    def minus(self, other: UsageAmount) -> UsageAmount:
         return UsageAmount(self.size_bytes - other.size_bytes, self.objects - other.objects)
 
     @property
-    def positive_part(self) -> "UsageAmount":
+    def positive_part(self) -> UsageAmount:
         return UsageAmount(max(self.size_bytes, 0), max(self.objects, 0))
 
 

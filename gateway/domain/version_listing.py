@@ -5,7 +5,7 @@ Source: S3 API Reference, ListObjectVersions (key-marker, version-id-marker, com
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 import msgspec
 
@@ -17,8 +17,6 @@ from gateway.domain.listing import (
     common_prefix,
     position_after_marker,
 )
-
-T = TypeVar("T")
 
 
 class VersionPosition(NamedTuple):
@@ -34,7 +32,7 @@ class VersionPosition(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class VersionItem(Generic[T]):
+class VersionItem[T]:
     """One listed version or delete marker. `order` sorts the versions of a key."""
 
     key: bytes
@@ -44,7 +42,7 @@ class VersionItem(Generic[T]):
 
 
 @dataclass(frozen=True, slots=True)
-class VersionPage(Generic[T]):
+class VersionPage[T]:
     """A page of sorted versions. `after` is where to continue, or None at the end.
 
     A page can be empty and still advance the position.
@@ -54,7 +52,7 @@ class VersionPage(Generic[T]):
     after: VersionPosition | None
 
 
-class VersionPageSource(Protocol[T]):
+class VersionPageSource[T](Protocol):
     """Supplies the pages of versions from which a version listing is built."""
 
     async def page(self, prefix: bytes, start: VersionPosition, limit: int) -> VersionPage[T]:
@@ -75,7 +73,7 @@ class VersionQuery(msgspec.Struct, frozen=True):
 
 
 @dataclass(slots=True)
-class VersionListing(Generic[T]):
+class VersionListing[T]:
     """The result of a version listing. If truncated, `last` is its last version or prefix."""
 
     items: list[VersionItem[T]]
@@ -91,7 +89,7 @@ def position_after_key_marker(
     return None if position is None else VersionPosition(position.origin, position.key)
 
 
-async def list_versions(source: VersionPageSource[T], query: VersionQuery) -> VersionListing[T]:
+async def list_versions[T](source: VersionPageSource[T], query: VersionQuery) -> VersionListing[T]:
     """List versions and common prefixes, seeking past the versions under each common prefix."""
     prefix, keys_max = query.prefix, query.keys_max
     listing: VersionListing[T] = VersionListing([], [])

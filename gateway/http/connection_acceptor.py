@@ -123,7 +123,7 @@ class ConnectionAcceptor:
         for _ in range(ACCEPTS_PER_ITERATION_MAX):
             try:
                 connection, _ = listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError as error:
                 # The socket was shut down because the port is stopping.

@@ -77,7 +77,7 @@ class HttpRequest(msgspec.Struct, eq=False):
     # Set by `gateway.tenants`, which defines the types.
     tenant: Any = None
     throttle: Any = None
-    end_turn: "Callable[[HttpRequest], None] | None" = None
+    end_turn: Callable[[HttpRequest], None] | None = None
     is_rate_limited: bool = False
     # Set by the application for the logs.
     operation: str = ""

@@ -82,7 +82,7 @@ class _Server(StoppableServer):
             self._started_event.set()
 
     @contextlib.contextmanager
-    def capture_signals(self) -> Generator[None, None, None]:
+    def capture_signals(self) -> Generator[None]:
         yield
 
 

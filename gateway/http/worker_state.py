@@ -48,7 +48,7 @@ class Connection(Protocol):
         """Close an idle connection before its timeout."""
         ...
 
-    def abort(self) -> "asyncio.Task[None] | None":
+    def abort(self) -> asyncio.Task[None] | None:
         """Abort the connection and return its running task, if any."""
         ...
 

@@ -50,7 +50,7 @@ class Origin(NamedTuple):
     port: int
 
     @classmethod
-    def from_url(cls, url: str) -> "Origin":
+    def from_url(cls, url: str) -> Origin:
         """Return the origin of a URL. Raise ValueError if its port or host is invalid."""
         parts = urlsplit(url)
         default = _DEFAULT_PORTS.get(parts.scheme, 80)
@@ -74,7 +74,7 @@ class Request(NamedTuple):
     streamed_size_bytes: int = 0
 
     @classmethod
-    def to_url(cls, method: str, url: str, headers: Mapping[str, str], body: bytes) -> "Request":
+    def to_url(cls, method: str, url: str, headers: Mapping[str, str], body: bytes) -> Request:
         """Return a request with Host and User-Agent. Raise ValueError if the URL is invalid."""
         parts = urlsplit(url)
         target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
@@ -86,7 +86,7 @@ class Request(NamedTuple):
         headers = {"Host": origin.authority, "User-Agent": USER_AGENT, **headers}
         return cls(method, origin, target, headers, body)
 
-    def for_proxy(self, proxy: Proxy) -> "Request":
+    def for_proxy(self, proxy: Proxy) -> Request:
         """Return the form in which a proxy forwards a plain HTTP request."""
         target = f"http://{self.origin.authority}{self.target}"
         return self._replace(target=target, headers={**self.headers, **proxy.headers})
@@ -247,7 +247,7 @@ class Connection(asyncio.Protocol):
                         f"no data was transferred for {stall_seconds:.0f} s"
                     ) from None
 
-    async def start_tls(self, tls: ssl.SSLContext, host: str) -> "Connection":
+    async def start_tls(self, tls: ssl.SSLContext, host: str) -> Connection:
         """Return a connection that uses TLS over this one, and replaces it."""
         loop, secure = asyncio.get_running_loop(), Connection()
         self._transport.set_write_buffer_limits()

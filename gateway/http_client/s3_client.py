@@ -144,7 +144,7 @@ class S3Client:
                 if response.status >= 300:
                     await connection.read_body()
 
-            async def pieces() -> AsyncGenerator[bytes, None]:
+            async def pieces() -> AsyncGenerator[bytes]:
                 with _translate_errors():
                     while piece := await response.next_piece():
                         yield piece

@@ -220,7 +220,7 @@ class IamForm:
             return ""
         try:
             return b64decode(value.encode("ascii"), b"-_", validate=True).decode()
-        except (ValueError, binascii.Error):
+        except ValueError, binascii.Error:
             raise IamError(IamErrorCode.VALIDATION, "Invalid Marker.") from None
 
 

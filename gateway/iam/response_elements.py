@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from operator import itemgetter
-from typing import TypeVar
 from urllib.parse import quote
 
 from gateway.domain.identity.managed_policies import ManagedPolicy
@@ -137,10 +136,7 @@ def paginate(
     return {name: page_items, **page}
 
 
-Item = TypeVar("Item")
-
-
-def split_page(
+def split_page[Item](
     items: Sequence[tuple[str, Item]], marker: str, limit: int
 ) -> tuple[list[Item], Element]:
     """Return one page of (sort key, item) pairs, and its IsTruncated and Marker fields."""

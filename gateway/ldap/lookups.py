@@ -30,7 +30,7 @@ _TRANSITIVE_MATCH: Final = ":1.2.840.113556.1.4.1941:"
 class DirectoryLookups:
     """The lookups of one request, or of one batch of a recheck."""
 
-    def __init__(self, connection: "LdapConnection", settings: LdapSettings, now_ms: int) -> None:
+    def __init__(self, connection: LdapConnection, settings: LdapSettings, now_ms: int) -> None:
         self._connection = connection
         self._settings = settings
         self._now_ms = now_ms
@@ -80,7 +80,7 @@ class DirectoryLookups:
         entry = self._search_user(name)
         return self._describe_user(entry, name) if entry and entry.dn == at_dn.dn else None
 
-    def find_entry(self, dn: str, bases: Iterable[str]) -> "Entry | None":
+    def find_entry(self, dn: str, bases: Iterable[str]) -> Entry | None:
         """Return the entry with this DN, if it exists below one of the bases."""
         if not names.is_dn(dn) or not any(names.is_within(dn, base) for base in bases):
             return None
@@ -138,7 +138,7 @@ class DirectoryLookups:
         entry = self.find_entry(known.dn, self._settings.user_bases)
         return entry is not None and known.is_other_entry(find_entry_ids(entry.attributes))
 
-    def _verify_lock(self, known: DirectoryUser, entry: "Entry") -> None:
+    def _verify_lock(self, known: DirectoryUser, entry: Entry) -> None:
         """Raise DirectoryError if the only change of a user may be a lockout after wrong passwords.
 
         A negated filter matches only if the lookup account has the right to search the attribute.
@@ -155,10 +155,10 @@ class DirectoryLookups:
                 " which shows whether wrong passwords caused that"
             )
 
-    def _find_known_entry(self, known: DirectoryUser) -> "Entry | None":
+    def _find_known_entry(self, known: DirectoryUser) -> Entry | None:
         """Return a user's entry if the user filter matches it, or may exclude it as disabled."""
 
-        def among(entries: "Iterable[Entry | None]") -> "Entry | None":
+        def among(entries: Iterable[Entry | None]) -> Entry | None:
             return next(
                 (
                     each
@@ -237,7 +237,7 @@ class DirectoryLookups:
             self._working_searches.add((base, template))
         return True
 
-    def _search_users(self, name: str) -> "list[Entry]":
+    def _search_users(self, name: str) -> list[Entry]:
         query = names.fill_filter(self._settings.user_filter, name=name)
         found = {
             entry.dn: entry
@@ -246,7 +246,7 @@ class DirectoryLookups:
         }
         return list(found.values())
 
-    def _search_user(self, name: str) -> "Entry | None":
+    def _search_user(self, name: str) -> Entry | None:
         found = self._search_users(name)
         if len(found) > 1:
             raise InvalidUserEntry(
@@ -254,17 +254,17 @@ class DirectoryLookups:
             )
         return next(iter(found), None)
 
-    def _name_of(self, entry: "Entry") -> str:
+    def _name_of(self, entry: Entry) -> str:
         values = entry.attributes.get(self._name_attribute, ())
         return values[0].decode(errors="replace") if values else ""
 
-    def _is_disabled(self, entry: "Entry") -> bool:
+    def _is_disabled(self, entry: Entry) -> bool:
         try:
             return is_account_disabled(entry.attributes, self._now_ms)
         except ValueError:
             raise InvalidUserEntry(f"the account status of {entry.dn} is malformed") from None
 
-    def _describe_user(self, entry: "Entry", given_name: str) -> DirectoryUser:
+    def _describe_user(self, entry: Entry, given_name: str) -> DirectoryUser:
         name = self._name_of(entry) or names.fold_text(given_name)
         entry_ids = find_entry_ids(entry.attributes)
         user = DirectoryUser(
@@ -284,7 +284,7 @@ class DirectoryLookups:
             self._search_user(name)  # fails if another entry has the name too
         return user._replace(state=AccountState.ACTIVE, groups=self._find_groups(name, entry))
 
-    def _find_groups(self, name: str, user: "Entry") -> tuple[str, ...]:
+    def _find_groups(self, name: str, user: Entry) -> tuple[str, ...]:
         template = self._settings.group_filter
         is_nested = (
             self._settings.follows_nested_groups
@@ -308,7 +308,7 @@ class DirectoryLookups:
                 pending += self._parents_by_group[group.dn]
         return tuple(sorted(groups))
 
-    def _find_member_uid(self, user: "Entry") -> str:
+    def _find_member_uid(self, user: Entry) -> str:
         """Return the name under which POSIX groups list a user, if the filters use it, or ""."""
         settings, uids = self._settings, user.attributes.get("uid", ())
         is_used = names.compares_with_name(settings.group_filter, "memberuid")
@@ -316,7 +316,7 @@ class DirectoryLookups:
         is_trusted = names.compares_with_name(settings.user_filter, "uid")
         return uids[0].decode(errors="replace") if uids and is_used and is_trusted else ""
 
-    def _search_groups(self, name: str, member: "Entry") -> "list[Entry]":
+    def _search_groups(self, name: str, member: Entry) -> list[Entry]:
         query = names.fill_filter(self._settings.group_filter, name=name, dn=member.raw_dn)
         bases = self._settings.group_bases
         return [entry for base in bases for entry in self._connection.search(base, query)]

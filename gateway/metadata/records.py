@@ -7,7 +7,7 @@ readable.
 
 import struct
 from collections.abc import Sequence
-from typing import Annotated, ClassVar, TypeVar
+from typing import Annotated, ClassVar
 
 import msgspec
 
@@ -100,7 +100,7 @@ class Checksum(Record, frozen=True, kw_only=True):
     parts: int = 0
 
 
-def _legal_hold_state(record: "ObjectRecord | UploadRecord") -> bool | None:
+def _legal_hold_state(record: ObjectRecord | UploadRecord) -> bool | None:
     return True if record.legal_hold else False if record.hold_lifted else None
 
 
@@ -511,8 +511,6 @@ class CurrentMapEpochRecord(Record, frozen=True, kw_only=True):
     epoch: int
 
 
-R = TypeVar("R", bound=Record)
-
 _encoder = msgspec.msgpack.Encoder()
 _decoders: dict[type[Record], msgspec.msgpack.Decoder[Record]] = {}
 
@@ -550,7 +548,7 @@ def is_too_new(kind: type[Record], data: bytes) -> bool:
     return data[:1] in _VERSION_BYTES[max(kind.VERSIONS) + 1 :]
 
 
-def decode(kind: type[R], data: bytes) -> R:
+def decode[R: Record](kind: type[R], data: bytes) -> R:
     """Decode a stored record. Raises RecordTooNew, or RecordError if it is damaged."""
     if not data or data[0] not in kind.VERSIONS:
         if is_too_new(kind, data):
@@ -577,7 +575,7 @@ def decode_versions(values: Sequence[bytes]) -> list[ListedVersion]:
     return _decode_many(ListedVersion, values, _versions_decoder)
 
 
-def _decode_many(
+def _decode_many[R: Record](
     kind: type[R], values: Sequence[bytes], decoder: msgspec.msgpack.Decoder[list[int | R]]
 ) -> list[R]:
     """Decode many records with one decoder call, which is cheaper than one call per record."""

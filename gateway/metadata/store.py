@@ -67,7 +67,7 @@ class ObjectPageSource:
     under its old id.
     """
 
-    def __init__(self, metadata: "Metadata", entry: BucketEntry) -> None:
+    def __init__(self, metadata: Metadata, entry: BucketEntry) -> None:
         self._metadata = metadata
         self._entry = entry
         self._objects = keys.current_objects_prefix(entry.bucket_id)

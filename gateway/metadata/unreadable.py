@@ -11,7 +11,6 @@ id are unknown, so it gets new ones (`with_version_order`).
 
 import contextlib
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 import msgspec
 import xxhash
@@ -42,8 +41,6 @@ _LONG_ARRAY, _SHORT_TEXT, _SHORT_TEXT_MAX = 0xDC, 0xA0, 32
 """The MessagePack headers of an array of over 15 elements and of a string under 32 bytes."""
 _PLACEHOLDER_ETAG = bytes(16)
 _FIELD_TYPES = ObjectRecord.__annotations__
-
-H = TypeVar("H", bound=ListedObject)
 
 
 def entry_or_placeholder(record_key: bytes, found: KeyValue | None) -> ObjectEntry | None:
@@ -124,7 +121,7 @@ def attributes_of_listed_version(version: ListedVersion) -> ObjectRecord:
     return _placeholder_record(b"", b"")
 
 
-def _decode_with_placeholders(
+def _decode_with_placeholders[H: ListedObject](
     values: Sequence[bytes],
     record_keys: Sequence[bytes],
     decode_all: Callable[[Sequence[bytes]], list[H]],
@@ -153,7 +150,7 @@ def _recover_owner(value: bytes) -> str:
         start = 4 if value[1] == _LONG_ARRAY else 2
         length = value[start] ^ _SHORT_TEXT
         owner = value[start + 1 : start + 1 + length].decode("ascii")
-    except (IndexError, UnicodeDecodeError):
+    except IndexError, UnicodeDecodeError:
         return ""
     return owner if length < _SHORT_TEXT_MAX and len(owner) == length and owner.isalnum() else ""
 

@@ -68,7 +68,7 @@ class MinioHealth:
         try:
             async with asyncio.timeout(_METADATA_TIMEOUT_SECONDS):
                 await self._context.metadata.metastore.get_many([keys.MAP_CURRENT])
-        except (MetastoreUnavailable, TimeoutError):
+        except MetastoreUnavailable, TimeoutError:
             return _UNAVAILABLE
         topology = self._context.objects.topology
         cluster = topology.map

@@ -8,7 +8,7 @@ CompleteMultipartUpload.
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from gateway.context import Context
 from gateway.operation import Handler
@@ -22,7 +22,6 @@ KEEPALIVE_SECONDS: Final = 1.0
 _PADDING: Final = b" " * 64
 """Keep-alive whitespace, long enough that curl does not round the transfer rate down to zero."""
 
-In = TypeVar("In")
 Headers = list[tuple[str, str]]
 EarlyHeadersCallback = Callable[[Headers], None]
 """A callback through which a handler provides its response headers before it starts slow work.
@@ -31,7 +30,7 @@ The headers common to all XML responses are added separately.
 """
 
 
-def with_keepalive(
+def with_keepalive[In](
     decode: Callable[[S3Request], In],
     handle: Callable[[Context, In, EarlyHeadersCallback], Coroutine[Any, Any, S3Response]],
 ) -> Handler:
@@ -133,7 +132,7 @@ class KeepaliveStream:
 
 
 async def _wait_for_first_or_timeout(
-    work: "asyncio.Task[Any]", *others: "asyncio.Future[Any]", timeout_seconds: float | None = None
+    work: asyncio.Task[Any], *others: asyncio.Future[Any], timeout_seconds: float | None = None
 ) -> None:
     """Wait until the first future finishes or the timeout expires. Cancellation cancels `work`."""
     try:

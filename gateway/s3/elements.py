@@ -22,7 +22,7 @@ def malformed_xml(reason: str) -> S3Error:
     return S3Error(ErrorCode.MALFORMED_XML, details={"Reason": reason})
 
 
-def parse_document(text: bytes, *roots: str) -> "etree._Element":
+def parse_document(text: bytes, *roots: str) -> etree._Element:
     """Parse an XML document and return its root element, whose name must be one of `roots`.
 
     AWS accepts any namespace or none, so compare names with `name_of`. Depth is limited by libxml2
@@ -51,7 +51,7 @@ def parse_document(text: bytes, *roots: str) -> "etree._Element":
     return tree
 
 
-def name_of(node: "etree._Element") -> str:
+def name_of(node: etree._Element) -> str:
     """Return an element's name without its namespace."""
     tag: object = node.tag
     # in lxml, the tag of an entity, comment or instruction is a function
@@ -60,7 +60,7 @@ def name_of(node: "etree._Element") -> str:
     return tag.rpartition("}")[2]
 
 
-def text_of(leaf: "etree._Element") -> str:
+def text_of(leaf: etree._Element) -> str:
     """Return the text of an element, which must have no children."""
     if len(leaf):
         raise malformed_xml(f"{name_of(leaf)} must contain only text")
@@ -75,7 +75,7 @@ def parse_boolean(text: str) -> bool:
     return value == "true"
 
 
-def children_of(parent: "etree._Element", known: Collection[str]) -> dict[str, "etree._Element"]:
+def children_of(parent: etree._Element, known: Collection[str]) -> dict[str, etree._Element]:
     """Return an element's children by name, rejecting repeated and unknown names."""
     children: dict[str, etree._Element] = {}
     for child in parent:
@@ -89,8 +89,8 @@ def children_of(parent: "etree._Element", known: Collection[str]) -> dict[str, "
 
 
 def filter_condition_elements(
-    parent: "etree._Element", known: Collection[str]
-) -> list["etree._Element"]:
+    parent: etree._Element, known: Collection[str]
+) -> list[etree._Element]:
     """Return the conditions of a Filter: at most one, or the two or more inside its And element.
 
     Conditions inside And are not checked against `known`.
@@ -105,6 +105,6 @@ def filter_condition_elements(
     return list(parts["And"])
 
 
-def child_texts_by_name(parent: "etree._Element", known: Collection[str]) -> dict[str, str]:
+def child_texts_by_name(parent: etree._Element, known: Collection[str]) -> dict[str, str]:
     """Return the text of each child by name, rejecting repeated, unknown and nested elements."""
     return {name: text_of(child) for name, child in children_of(parent, known).items()}

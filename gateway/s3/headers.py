@@ -112,7 +112,7 @@ def parse_iso8601(text: str) -> int | None:
         if moment.tzinfo is None:
             return None
         moment = moment.astimezone(UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     milliseconds = (moment.replace(tzinfo=None) - _EPOCH) // timedelta(milliseconds=1)
     return milliseconds if milliseconds >= 0 else None
@@ -294,7 +294,7 @@ def decode_rfc2047(value: str) -> str | None:
         try:
             raw = b64decode(data, validate=True) if encoding in "bB" else a2b_qp(data, header=True)
             texts.append(raw.decode(charset))
-        except (LookupError, ValueError):
+        except LookupError, ValueError:
             return None
         position = word.end()
     return "".join(texts) if texts and position == len(value) else None

@@ -85,7 +85,7 @@ def parse_policy(encoded: str) -> PostPolicy:
         document = json.loads(
             _to_standard_json(raw.decode("utf-8")), object_pairs_hook=_reject_duplicate_keys
         )
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise _invalid_policy("Invalid JSON.") from None
     if not isinstance(document, dict):
         raise _invalid_policy("Invalid JSON.")

@@ -50,7 +50,7 @@ def unseal(secret: bytes, header: str, kind: bytes, body: Buffer) -> bytes:
     view, cipher = memoryview(body), AESGCM(_derive(secret, kind, header.encode()))
     try:
         return cipher.decrypt(view[:NONCE_SIZE_BYTES], view[NONCE_SIZE_BYTES:], None)
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise SiteError("a message was changed on its way, or is not from the other site") from None
 
 

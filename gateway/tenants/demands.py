@@ -5,7 +5,7 @@ A participant is a relay, which speaks for all workers of its gateway, or a work
 
 import heapq
 from collections.abc import Callable, Collection, Hashable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -27,7 +27,6 @@ These outsiders have an allowance of their own, so they cannot use up that of th
 USED: Final = "used:"
 """The prefix of a bucket's subject under which the rate of its owner's requests is published."""
 
-W = TypeVar("W", bound=Hashable)
 Demands = Mapping[str, float]
 
 
@@ -108,7 +107,7 @@ def add_up(demands: Collection[Demands], limit_of: Callable[[str], int]) -> dict
     return {name: sums[name] for name in kept}
 
 
-def divide_limits(
+def divide_limits[W: Hashable](
     workers: Mapping[W, Demands],
     published: Demands,
     others: OtherDemands,

@@ -2,7 +2,7 @@
 
 import heapq
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from gateway.metadata.settings.rate_limits import RateLimitRecord, RateLimitTable
 from gateway.tenants.allowances import Allowance, ByteAllowance, OutsiderAllowance
@@ -21,10 +21,8 @@ from placement.runtime.clock import Clock
 PROMPT_PARTICIPANTS_MAX: Final = 32
 """With more other participants, shares are computed once per second instead of at every message."""
 
-A = TypeVar("A", bound=Allowance)
 
-
-class SharedAllowances(Generic[A]):
+class SharedAllowances[A: Allowance]:
     """The allowances of one kind, requests or bytes, for the limits that a worker is using."""
 
     def __init__(

@@ -23,7 +23,7 @@ class Usage(msgspec.Struct, array_like=True, gc=False):
     paced_seconds: float = 0.0
     queued_seconds: float = 0.0
 
-    def add(self, other: "Usage") -> None:
+    def add(self, other: Usage) -> None:
         self.requests += other.requests
         self.rejected_requests += other.rejected_requests
         self.body_bytes += other.body_bytes
@@ -37,7 +37,7 @@ class UsageReport(msgspec.Struct, array_like=True):
     tenants: dict[str, Usage] = {}
     limits: dict[str, Usage] = {}
 
-    def add(self, other: "UsageReport") -> None:
+    def add(self, other: UsageReport) -> None:
         for totals, more in ((self.tenants, other.tenants), (self.limits, other.limits)):
             for name, usage in more.items():
                 totals.setdefault(name, Usage()).add(usage)

@@ -109,7 +109,7 @@ class WebsiteEndpoint:
             return _build_redirect_response(http, rule, key)
         try:
             return await self._serve_document(http, object_key_for_website_path(website, key))
-        except (ClientDisconnected, RateLimited):
+        except ClientDisconnected, RateLimited:
             raise
         except Exception as error:
             s3_error = convert_failure_to_s3_error(http, error)
@@ -155,7 +155,7 @@ class WebsiteEndpoint:
                 if self._context.dialect.drops_leading_slashes:
                     error_key = await resolve_key(self._context, http.bucket, error_key)
                 page = await self._read(http, http.method, error_key)
-            except (ClientDisconnected, RateLimited):
+            except ClientDisconnected, RateLimited:
                 raise
             except Exception as error:
                 convert_failure_to_s3_error(http, error)

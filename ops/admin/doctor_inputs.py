@@ -85,7 +85,7 @@ async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
 async def _has_two_root_keys(metadata: Metadata) -> bool:
     try:
         root = await metadata.accounts.account(ROOT_ACCOUNT_ID)
-    except (MetastoreUnavailable, RecordError):
+    except MetastoreUnavailable, RecordError:
         return False  # the check of the policies reports it
     return root is not None and len(root.access_keys) > 1
 
@@ -112,7 +112,7 @@ async def _measure_node(node: NodeInterface) -> _NodeTiming | None:
             began, wall = time.monotonic(), _now_seconds()
             stats = await node.stats()  # type: ignore[attr-defined]
             seconds = time.monotonic() - began
-    except (PeerUnavailable, TimeoutError):
+    except PeerUnavailable, TimeoutError:
         return None
     now_ms = stats.get("now_ms")
     return _NodeTiming(seconds, now_ms / 1000 - (wall + seconds / 2) if now_ms else None)

@@ -48,7 +48,7 @@ class AdminError(Exception):
     @classmethod
     def from_coded_error(
         cls, status: int, code: str, error: OperatorError, reason: str
-    ) -> "AdminError":
+    ) -> AdminError:
         """Wrap an error of a lower layer. `reason` is used if that error has no code."""
         text = str(error)
         sentence = f"{text[:1].upper()}{text[1:].removesuffix('.')}."

@@ -115,7 +115,7 @@ class ScanPosition:
         return base64.urlsafe_b64encode(self.bucket.encode() + b"/" + self.start).decode()
 
     @classmethod
-    def parse(cls, text: str) -> "ScanPosition":
+    def parse(cls, text: str) -> ScanPosition:
         """Decode a cursor. An empty cursor is the start of the scan. Raises AdminError."""
         if not text:
             return cls()
@@ -423,5 +423,5 @@ async def _locate_shards(
     try:
         async with asyncio.timeout(NODE_TIMEOUT_SECONDS):
             return await node.holders(wanted)
-    except (PeerUnavailable, TimeoutError):
+    except PeerUnavailable, TimeoutError:
         return None

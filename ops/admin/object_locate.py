@@ -203,7 +203,7 @@ class _BlobChecker:
         scheme = f"{ref.k}+{ref.m}"
         return LocatedBlob(blob.hex(), scheme, ref.size_bytes, tolerance, tuple(shards))
 
-    def _describe_stored(self, shard: "_VerifiedShard", home: MapDrive | None) -> LocatedShard:
+    def _describe_stored(self, shard: _VerifiedShard, home: MapDrive | None) -> LocatedShard:
         known = self._drives.get(shard.drive)
         return LocatedShard(
             index=shard.index,
@@ -247,7 +247,7 @@ async def _verify_on_node(name: str, node: NodeInterface, blob: BlobId) -> Seque
             (infos,) = await node.locate([blob])
             wanted = [(info.drive, ShardId(blob, info.shard.index)) for info in infos]
             stats = await node.stat(wanted, verify=True) if wanted else ()
-    except (PeerUnavailable, TimeoutError):
+    except PeerUnavailable, TimeoutError:
         return ()
     return [
         _VerifiedShard(name, drive, shard.index, not isinstance(stat, ShardOutcome))

@@ -268,6 +268,6 @@ class NodeInfoCollector:
         try:
             async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):
                 stats = msgspec.convert(await node.stats(), _NodeStats)  # type: ignore[attr-defined]
-        except (PeerUnavailable, TimeoutError):
+        except PeerUnavailable, TimeoutError:
             return None
         return stats, stats.now_ms / 1000 - self._clients.clock.machine_ns() / 1e9

@@ -29,7 +29,7 @@ class RequestTally(msgspec.Struct):
     seconds: float = 0.0
     slowest_seconds: float = 0.0
 
-    def add(self, other: "RequestTally | OperationStats") -> None:
+    def add(self, other: RequestTally | OperationStats) -> None:
         self.requests += other.requests
         self.errors += other.errors
         self.bytes_in += other.bytes_in

@@ -88,7 +88,7 @@ class StatusResponse(msgspec.Struct, frozen=True, kw_only=True):
     """The stored format. Null while the metadata cannot be read."""
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> "StatusResponse":
+    def from_json(cls, document: Mapping[str, Any]) -> StatusResponse:
         return msgspec.convert(document, cls, strict=False)
 
     def known_health(self) -> Health:

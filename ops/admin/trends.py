@@ -63,7 +63,7 @@ async def read_usable_space(metastore: Metastore, status: Status) -> UsableSpace
     try:
         async with asyncio.timeout(FORECAST_TIMEOUT_SECONDS):
             seconds = await _read_forecast(metastore)
-    except (PlacementError, TimeoutError):
+    except PlacementError, TimeoutError:
         return UsableSpace(free, capacity)
     return UsableSpace(free, capacity, math.inf if seconds is None else seconds)
 

@@ -153,6 +153,6 @@ class CanaryObjects(ObjectStore):
         """Delete shards on one node, with one flush. Return whether none is left."""
         try:
             outcomes = await self._nodes[node].delete(shards)
-        except (KeyError, PeerUnavailable):
+        except KeyError, PeerUnavailable:
             return False
         return all(outcome in (ShardOutcome.DONE, ShardOutcome.MISSING) for outcome in outcomes)

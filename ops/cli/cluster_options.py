@@ -55,7 +55,7 @@ class ClusterOptions:
     cluster_key_file: KeyFile = None
 
     @classmethod
-    def from_environment(cls) -> "ClusterOptions":
+    def from_environment(cls) -> ClusterOptions:
         environment = os.environ
         ca, cert, key, file = (
             Path(environment[name]) if environment.get(name) else None

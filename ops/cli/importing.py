@@ -177,7 +177,7 @@ def import_store(
     raise typer.Exit(1 if output.report.left_behind else 0)
 
 
-async def _run_with_progress(options: "ImportOptions", output: "ImportOutput") -> None:
+async def _run_with_progress(options: ImportOptions, output: ImportOutput) -> None:
     from ops.importing.run import run_import
 
     progress = asyncio.create_task(output.show_progress())

@@ -4,12 +4,10 @@ import functools
 import inspect
 from collections.abc import Callable
 from dataclasses import MISSING, fields, is_dataclass
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-def with_option_groups(command: Callable[..., T]) -> Callable[..., T]:
+def with_option_groups[T](command: Callable[..., T]) -> Callable[..., T]:
     """Decorate a typer command so that each dataclass parameter becomes one option per field.
 
     These options are listed after the command's own.

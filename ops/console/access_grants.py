@@ -22,7 +22,7 @@ class Grant(NamedTuple):
     level: str
     until: str = ""
 
-    def grants_same_access(self, other: "Grant | None") -> bool:
+    def grants_same_access(self, other: Grant | None) -> bool:
         """Return whether `other` grants the same access, ignoring the expiration date."""
         return other is not None and self._replace(until="") == other._replace(until="")
 
@@ -73,7 +73,7 @@ def parse_grant(document: str) -> Grant | None:
         return next(
             (each for each in candidates if json.loads(folder_policy(*each)) == policy), None
         )
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return None
 
 

@@ -67,7 +67,7 @@ class StepResult:
         if len(self.reasons) < FAILURE_REASONS_MAX:
             self.reasons.append(f"{key}: {error}")
 
-    def merge(self, later: "StepResult") -> None:
+    def merge(self, later: StepResult) -> None:
         """Add the counts of the job's next batch to this result, and take over its cursor."""
         self.done += later.done
         self.failed += later.failed
@@ -83,7 +83,7 @@ class _Cursor(NamedTuple):
     version: str = ""
 
     @classmethod
-    def parse(cls, text: str) -> "_Cursor":
+    def parse(cls, text: str) -> _Cursor:
         folder, _, rest = text.partition("/")
         version, _, key = rest.partition("/")
         if not folder.isdecimal():

@@ -10,7 +10,7 @@ owner, and it knows a bucket's policy only if the user may read that policy.
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 from gateway.domain.policy.named_folders import Folder
@@ -31,10 +31,6 @@ _UNPROBED_ACTIONS: Final = (
     *("s3:PutObjectRetention", "s3:PutObjectLegalHold", "s3:DeleteObjectVersion"),
 )
 """The actions that cannot be probed without side effects, so the user's policies decide."""
-
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 
 class UserAccess(NamedTuple):
@@ -87,7 +83,9 @@ async def describe_own_access(store: StoreClient) -> UserAccess:
     )
 
 
-async def probe_concurrently(probe: Callable[[T], Awaitable[R]], items: Iterable[T]) -> list[R]:
+async def probe_concurrently[T, R](
+    probe: Callable[[T], Awaitable[R]], items: Iterable[T]
+) -> list[R]:
     """Return the result for each item, running at most `CONCURRENCY` probes at a time."""
     semaphore = asyncio.Semaphore(CONCURRENCY)
 

@@ -35,10 +35,10 @@ class FolderView(NamedTuple):
     deleted: bool = False
     recursive: bool = False
 
-    def replace(self, **changes: str | bool) -> "FolderView":
+    def replace(self, **changes: str | bool) -> FolderView:
         return self._replace(**changes)  # type: ignore[arg-type]
 
-    def sorted_by(self, order: str) -> "FolderView":
+    def sorted_by(self, order: str) -> FolderView:
         """Return the view sorted by `order`. Sorting by size or date again reverses the order."""
         is_same_order = bool(order) and order == self.order
         return self._replace(order=order, ascending=is_same_order and not self.ascending)

@@ -112,6 +112,6 @@ class SessionCookies:
         try:
             plaintext = SealingKey(self._read_key()).open(urlsafe_b64decode(cookie), purpose)
             value = msgspec.msgpack.decode(plaintext, type=kind)
-        except (binascii.Error, ValueError, SecretDecryptionFailed, msgspec.MsgspecError):
+        except binascii.Error, ValueError, SecretDecryptionFailed, msgspec.MsgspecError:
             return None
         return value if value.expires_ms > self._clock.now_ms() else None

@@ -202,7 +202,7 @@ class OidcSignInFlow:
             ) from error
         try:
             document = json.loads(body)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             document = None
         if status != 200 or not isinstance(document, dict):
             reason = document.get("error") if isinstance(document, dict) else "not a JSON object"

@@ -47,7 +47,6 @@ PREVIEW_URL_STABLE_SECONDS: Final = 600
 """How long a preview keeps its URL, so that browsers revalidate it instead of loading it again."""
 Query = tuple[tuple[str, str], ...]
 T = TypeVar("T")
-D = TypeVar("D")
 _HEAD_ERROR_CODES: Final = {403: "AccessDenied", 404: "NoSuchKey", 405: "MethodNotAllowed"}
 """The error code to assume for each status of a HEAD response, which has no body."""
 
@@ -134,7 +133,7 @@ class StoreClient:
     def close(self) -> None:
         self._s3.close()
 
-    def copy(self) -> "StoreClient":
+    def copy(self) -> StoreClient:
         """Return a client with its own connections, for a response that outlives its handler."""
         return StoreClient(self._endpoints, self._session, self.clock, self._host)
 
@@ -448,7 +447,9 @@ class StoreClient:
         return response
 
 
-async def result_or_default(request: Awaitable[T], default: D, *, on: str | int = "") -> T | D:
+async def result_or_default[T, D](
+    request: Awaitable[T], default: D, *, on: str | int = ""
+) -> T | D:
     """Return a request's result, or `default` if it raises ConsoleError.
 
     With `on`, only that error code or HTTP status gives the default, and other errors are raised.
@@ -503,7 +504,7 @@ def _reject_empty_names(*names: str | None) -> None:
         raise ConsoleError(400, "", translate("name_missing"))
 
 
-def parse_response(parser: Callable[[bytes], T], body: bytes) -> T:
+def parse_response[T](parser: Callable[[bytes], T], body: bytes) -> T:
     """Apply a parser to a response body, raising ConsoleError (502) if the body is malformed."""
     try:
         return parser(body)

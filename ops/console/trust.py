@@ -49,7 +49,7 @@ def parse_trust(text: str) -> TrustedPrincipal | None:
     try:
         document = json.loads(text)
         trust = _infer_trust(document["Statement"][0])
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return None
     return trust if json.loads(trust_policy(trust)) == document else None
 

@@ -38,7 +38,7 @@ class Deletion(NamedTuple):
     selection: frozenset[str]
 
     @classmethod
-    def parse(cls, text: str) -> "Deletion":
+    def parse(cls, text: str) -> Deletion:
         bucket, start, end, *selection = f"{text}~~".split("~")
         return cls(bucket, start, end, frozenset(selection))
 

@@ -69,7 +69,7 @@ class Users:
         """Return the key in a tag, or None if it was not encrypted with the current cipher."""
         try:
             secret_key = self._cipher.decrypt(base64.b64decode(encrypted), [access_key.encode()])
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             return None
         return Credentials(access_key, Secret(secret_key.decode()))
 

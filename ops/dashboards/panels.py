@@ -5,7 +5,7 @@ the last value of a series that has ended, and they are red when they get no dat
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from grafana_foundation_sdk.builders import bargauge, prometheus, stat, statetimeline, timeseries
 from grafana_foundation_sdk.builders import common as option_builders
@@ -25,9 +25,6 @@ Words = Mapping[int, tuple[str, str]]
 """The text and color that replace a value."""
 SPACE_USED_COLORS: Final[Colors] = {0: GREEN, 0.85: AMBER, 0.95: RED}
 """Amber begins where the console and the alert OstrakaCapacityLow warn."""
-
-_Panel = TypeVar("_Panel", stat.Panel, bargauge.Panel, timeseries.Panel, statetimeline.Panel)
-_CurrentPanel = TypeVar("_CurrentPanel", stat.Panel, bargauge.Panel)
 
 
 def graph(
@@ -128,7 +125,9 @@ def recolor(colors: Colors, words: Words | None = None) -> list[models.DynamicCo
     ]
 
 
-def _describe(panel: _Panel, title: str, description: str, unit: str) -> _Panel:
+def _describe[Panel: (stat.Panel, bargauge.Panel, timeseries.Panel, statetimeline.Panel)](
+    panel: Panel, title: str, description: str, unit: str
+) -> Panel:
     return panel.title(title).description(description).unit(unit).datasource(DATASOURCE)
 
 
@@ -143,9 +142,9 @@ def _targets(queries: Sequence[Query]) -> list[prometheus.Dataquery]:
     ]
 
 
-def _show_current_values(
-    panel: _CurrentPanel, queries: Sequence[Query], colors: Colors | None, words: Words | None
-) -> _CurrentPanel:
+def _show_current_values[CurrentPanel: (stat.Panel, bargauge.Panel)](
+    panel: CurrentPanel, queries: Sequence[Query], colors: Colors | None, words: Words | None
+) -> CurrentPanel:
     return (
         panel.targets([target.instant() for target in _targets(queries)])
         .reduce_options(option_builders.ReduceDataOptions().calcs(["last"]).values(False))

@@ -31,7 +31,7 @@ class Selector:
     def __init__(self, *matchers: str) -> None:
         self._matchers = matchers
 
-    def where(self, matcher: str) -> "Selector":
+    def where(self, matcher: str) -> Selector:
         return Selector(*self._matchers, matcher)
 
     def series(self, metric: str) -> str:

@@ -33,13 +33,13 @@ class Endpoint:
     is_requester_paying: bool = False
     is_direct: bool = False  # the store on this machine, which no proxy is used for
 
-    def in_region(self, region: str) -> "Endpoint":
+    def in_region(self, region: str) -> Endpoint:
         """Return the endpoint of another region. The host is never taken from a response."""
         aws = _AWS_URL_PATTERN.fullmatch(self.url)
         url = f"{aws[1]}.{region}{aws[2]}" if aws else self.url
         return replace(self, url=url, credentials=self.credentials._replace(region=region))
 
-    def with_keys(self, keys: Keys) -> "Endpoint":
+    def with_keys(self, keys: Keys) -> Endpoint:
         access_key, secret_key, token = keys
         region = self.credentials.region
         return replace(self, credentials=SigningCredentials(access_key, secret_key, region, token))

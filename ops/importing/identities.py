@@ -197,7 +197,7 @@ def _find_service_account(source: Endpoint, access_key: str) -> ServiceAccountIn
     try:
         document = decrypt_message(source.credentials.secret_key, response.body)
         return msgspec.json.decode(document, type=ServiceAccountInfo)
-    except (DecryptionError, msgspec.DecodeError, UnicodeDecodeError):
+    except DecryptionError, msgspec.DecodeError, UnicodeDecodeError:
         return None
 
 
@@ -289,7 +289,7 @@ class _IdentityCopier:
         listing = self._send("GET", IMPORT_PATH, {"origin": self._origin, **query})
         try:
             return msgspec.json.decode(listing, type=dict[IdentityKind, list[str]])
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             raise _Rejected("The destination is not Ostraka's S3 port.") from None
 
     def _copy(self, item: ImportItem) -> Entry:

@@ -33,7 +33,7 @@ class AdminResponse(NamedTuple):
         try:
             document = json.loads(self.body)
             return str(document["Code"]), str(document["Message"])
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             found = _XML_MESSAGE.search(self.body.decode(errors="replace"))
             detail = f": {html.unescape(found[1])}" if found else "."
             return "", f"The server responded with status {self.status}{detail}"

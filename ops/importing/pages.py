@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import unquote_plus
 from xml.etree.ElementTree import Element
 
@@ -25,8 +25,6 @@ _PAGINATION_FIELDS: Final = {
     "ListAllMyBucketsResult": {"continuation-token": "NextContinuationToken"},  # R2's
 }
 """For each kind of listing, the parameters that continue it and the elements with their values."""
-
-V = TypeVar("V", SourceVersion, StoredVersion)
 
 
 def listing_options(prefix: str = "") -> list[tuple[str, str]]:
@@ -119,7 +117,9 @@ def key_decoder(page: Element) -> Callable[[str], str]:
     return unquote_plus if page.findtext("EncodingType") == "url" else str
 
 
-async def group_by_key(pages: AsyncIterator[list[V]]) -> AsyncIterator[list[V]]:
+async def group_by_key[V: (SourceVersion, StoredVersion)](
+    pages: AsyncIterator[list[V]],
+) -> AsyncIterator[list[V]]:
     group: list[V] = []
     async for page in pages:
         for version in page:

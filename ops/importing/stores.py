@@ -100,7 +100,7 @@ class ImportFailure(Exception):
         statuses = (HTTPStatus.NOT_IMPLEMENTED, HTTPStatus.METHOD_NOT_ALLOWED)
         return self.code == "NotImplemented" or (bool(self.code) and self.status in statuses)
 
-    def with_advice(self, advice: str) -> "ImportFailure":
+    def with_advice(self, advice: str) -> ImportFailure:
         return ImportFailure(
             f"{self} {advice}", code=self.code, status=self.status, region=self.region
         )
@@ -238,7 +238,7 @@ class Store:
             return "" if failure.status in (403, 404) else str(failure)
         return ""
 
-    def in_region(self, region: str) -> "Store":
+    def in_region(self, region: str) -> Store:
         """Return the same store in another region. It is closed together with this one."""
         if region not in self._regions:
             self._regions[region] = Store(self.name, self.endpoint.in_region(region), self.kind)

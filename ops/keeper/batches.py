@@ -6,7 +6,6 @@ that fails does not affect the others.
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import TypeVar
 
 from placement.metastore.coalesce import QueuedWrite, pop_write_batch
 from placement.metastore.interface import Metastore, Txn, TxnResult
@@ -16,15 +15,13 @@ from placement.runtime.supervised_tasks import gather_all
 BATCH_TXNS = 100
 """The number of transactions that a job prepares and commits at a time."""
 
-T = TypeVar("T")
 
-
-def chunks(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+def chunks[T](items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
     for start in range(0, len(items), size):
         yield items[start : start + size]
 
 
-async def run_concurrently(
+async def run_concurrently[T](
     work: Callable[[T], Awaitable[None]], items: Iterator[T], workers: int
 ) -> None:
     """Pass each item to `work` in one of `workers` tasks. A task stops at its first error, which is

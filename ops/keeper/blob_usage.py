@@ -106,7 +106,7 @@ async def _block_part_commit_txn(metastore: Metastore, envelope: ShardEnvelope) 
         state = decode(SnapshotState, stored_state.value)
         if not has_reached_part(state, *parse_part_key(envelope.owner_key)):
             return None
-    except (RecordError, ValueError):
+    except RecordError, ValueError:
         return None
     compares = (
         key_unchanged_since_read_condition(envelope.owner_key, named),

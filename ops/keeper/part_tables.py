@@ -52,7 +52,7 @@ class PartTableCache:
             return
         try:
             parts = decode_parts(await self._objects.read_bytes(table))
-        except (ObjectsError, RecordError):
+        except ObjectsError, RecordError:
             self._unreadable.add(table.blob)
             return
         self._tables[table.blob] = array("Q", sorted(_blob_id_prefix(p.data.blob) for p in parts))

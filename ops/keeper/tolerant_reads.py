@@ -1,16 +1,13 @@
 """Reads records for jobs that must continue when one is damaged, or is from a later release."""
 
 from collections.abc import AsyncIterator, Callable
-from typing import TypeVar
 
 from gateway.metadata.records import Record, RecordError, decode
 from placement.metastore.interface import KeyValue, Metastore
 from placement.metastore.pages import iter_keys_with_prefix
 
-R = TypeVar("R", bound=Record)
 
-
-def try_decode(
+def try_decode[R: Record](
     kind: type[R], found: KeyValue | None, on_damage: Callable[[RecordError], None] | None = None
 ) -> R | None:
     """Decode a record, or return None if it is missing or unreadable."""
@@ -22,7 +19,7 @@ def try_decode(
         return None
 
 
-async def iter_readable(
+async def iter_readable[R: Record](
     metastore: Metastore, kind: type[R], prefix: bytes, page_keys: int
 ) -> AsyncIterator[tuple[KeyValue, R]]:
     """Yield the records under a prefix in order, skipping those that are unreadable."""

@@ -1,14 +1,12 @@
 """Encodes typed values as JSON objects with a checksum field."""
 
 import json
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from ops.errors import convert_errors
 from storage_node.formats.checked_fields import has_checksum, has_valid_checksum, with_checksum
-
-_Value = TypeVar("_Value")
 
 
 def encode_checksummed_json(value: object) -> bytes:
@@ -17,7 +15,7 @@ def encode_checksummed_json(value: object) -> bytes:
     return json.dumps(with_checksum(fields), indent=2).encode() + b"\n"
 
 
-def decode_checksummed_json(data: bytes, kind: type[_Value]) -> _Value:
+def decode_checksummed_json[Value](data: bytes, kind: type[Value]) -> Value:
     """Decode JSON, raising ValueError if it is damaged. A missing checksum is accepted."""
     with convert_errors(msgspec.MsgspecError, to=ValueError):
         value = msgspec.json.decode(data, type=kind, dec_hook=_construct)

@@ -133,7 +133,7 @@ class JoinServer:
                 response = await self._respond(msgspec.json.decode(line, type=JoinRequest))
                 writer.write(msgspec.json.encode(response) + b"\n")
                 await writer.drain()
-        except (OSError, ValueError, TimeoutError):
+        except OSError, ValueError, TimeoutError:
             return  # the client sent an invalid request or disconnected
         finally:
             self._connections -= 1

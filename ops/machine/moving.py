@@ -74,7 +74,7 @@ def parse_peers(settings: MachineSettings, peers: Sequence[str]) -> list[str]:
             host, port = peer.strip("[]"), settings.cluster_port
         try:
             socket.getaddrinfo(host, None)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             raise ConfigError(
                 f"--peer {peer} cannot be resolved. Give the other machine's --address, followed by :PORT if its"
                 " --cluster-port differs from this machine's"

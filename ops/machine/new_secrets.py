@@ -49,7 +49,7 @@ def read_trusted_cas(file: Path) -> frozenset[bytes]:
     """Return the certificates in a CA file, or none if it is missing or damaged."""
     try:
         certificates.verify_bundle(bundle := file.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return frozenset()
     return frozenset(certificates.split_bundle(bundle))
 

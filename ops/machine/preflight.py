@@ -92,7 +92,7 @@ def _require_valid_name(name: str) -> None:
 def _require_resolvable(address: str) -> None:
     try:
         socket.getaddrinfo(address, None)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         raise ConfigError(
             f"--address {address} cannot be resolved. Give an IP address, or a name that all "
             "machines can resolve"

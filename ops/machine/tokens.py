@@ -41,13 +41,13 @@ class JoinToken(msgspec.Struct, frozen=True, array_like=True):
         return base64.urlsafe_b64encode(msgspec.msgpack.encode(self)).decode().rstrip("=")
 
     @classmethod
-    def parse(cls, text: str) -> "JoinToken":
+    def parse(cls, text: str) -> JoinToken:
         """Decode a token as `ostraka invite` prints it. Raises TokenRejected."""
         text = text.strip()
         try:
             data = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
             token = msgspec.msgpack.decode(data, type=cls)
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             raise TokenRejected(
                 "the token is incomplete or malformed. Copy the whole line that `ostraka invite` "
                 "prints"
@@ -136,7 +136,7 @@ def _token_file_path(directory: Path, secret: bytes) -> Path:
 def _read_token_record(file: Path) -> _StoredTokenRecord:
     try:
         return msgspec.json.decode(file.read_bytes(), type=_StoredTokenRecord)
-    except (OSError, msgspec.MsgspecError):
+    except OSError, msgspec.MsgspecError:
         return _StoredTokenRecord(0)
 
 

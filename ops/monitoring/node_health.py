@@ -71,6 +71,6 @@ async def _try_refresh(node: ManagedNode) -> bool:
     try:
         async with asyncio.timeout(REFRESH_TIMEOUT_SECONDS):
             await node.refresh()
-    except (TimeoutError, PeerUnavailable):
+    except TimeoutError, PeerUnavailable:
         return False
     return True

@@ -56,9 +56,9 @@ def is_live(port: int, host: str = HOST, path: str = _LIVE_PATH) -> bool:
             try:
                 connection.request("GET", path)
                 status = connection.getresponse().status
-            except (TimeoutError, ConnectionRefusedError):
+            except TimeoutError, ConnectionRefusedError:
                 return False
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 continue
             if status == http.HTTPStatus.OK:
                 return True

@@ -56,7 +56,7 @@ class FoundSnapshotParts:
     parts: dict[bytes, SnapshotPart] = field(default_factory=dict)
     holders: dict[bytes, list[ShardAddress]] = field(default_factory=dict)
 
-    def reachable_from(self, drives: Set[DriveId] | None) -> "FoundSnapshotParts":
+    def reachable_from(self, drives: Set[DriveId] | None) -> FoundSnapshotParts:
         """Return the snapshot parts with a shard on `drives` (None: all) and their predecessors."""
         if drives is None:
             return self

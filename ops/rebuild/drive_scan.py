@@ -47,7 +47,7 @@ class ShardPage(NamedTuple):
 
 async def scan_drives(
     nodes: Mapping[str, NodeInterface], wanted: ShardFilter, cursors: Cursors | None = None
-) -> AsyncGenerator[ShardPage, None]:
+) -> AsyncGenerator[ShardPage]:
     """Yield pages from all readable drives, in order for each drive. Raises PeerUnavailable."""
     pages: asyncio.Queue[ShardPage | Exception] = asyncio.Queue(1)
 

@@ -121,7 +121,7 @@ class UnrecordedWrite:
 
 async def find_unrecorded_writes(
     clients: Clients, on_page: Callable[[int], None], since_ms: int | None = None
-) -> AsyncGenerator[UnrecordedWrite, None]:
+) -> AsyncGenerator[UnrecordedWrite]:
     """Yield the unreferenced objects and parts written since `since_ms`, in no order.
 
     The default is the time of the rebuilt metadata; OperationFailed is raised if there is none.
@@ -323,7 +323,7 @@ async def _find_lost_master_key(clients: Clients, item: UnrecordedWrite) -> str:
         return ""
     try:
         await clients.keys.unwrap_data_key(encryption.key_id, wrapped, encryption.context.encode())
-    except (KeyNotFound, KeyUnusable):
+    except KeyNotFound, KeyUnusable:
         return encryption.key_id
     return ""
 

@@ -20,7 +20,7 @@ class RestorePlan:
     parts: tuple[SnapshotPart, ...]
     required_parts: int
 
-    def drop_parts_from(self, unreadable: int) -> "RestorePlan | None":
+    def drop_parts_from(self, unreadable: int) -> RestorePlan | None:
         """Drop the parts from index `unreadable` on. Return None if one of them is required."""
         return (
             RestorePlan(self.parts[:unreadable], self.required_parts)

@@ -84,7 +84,7 @@ async def find_processes_without_key(context: RotationContext, wanted_id: str) -
         try:
             node = cast("RemoteNodeClient", clients.live_nodes[name])
             stats = msgspec.convert(await node.stats(), _KeyStats)
-        except (KeyError, PlacementError):
+        except KeyError, PlacementError:
             return [f"node {name} does not respond"]
         lacking = stats.clients_without_key if stats.key_id == wanted_id else [f"node {name}"]
         return [f"{process} lacks the new key" for process in lacking]

@@ -49,7 +49,7 @@ class ProcessResourceUsage(msgspec.Struct, array_like=True, frozen=True):
     loop_lag_seconds: float
     commits: dict[str, CommitStats] = {}
     metadata: MetadataStats | None = None
-    children: "tuple[ProcessResourceUsage, ...]" = ()
+    children: tuple[ProcessResourceUsage, ...] = ()
     """The usage of a node's drive processes."""
 
 
@@ -64,7 +64,7 @@ class ProcessMonitor:
         self._expected = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
-    def start(self) -> "ProcessMonitor":
+    def start(self) -> ProcessMonitor:
         """Start sampling the lag of the running event loop, and return self."""
         self._schedule(asyncio.get_running_loop())
         return self

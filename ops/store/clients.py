@@ -292,7 +292,7 @@ async def join_cluster_stores(
     *,
     patient: bool,
     relays: RelayLinks | None = None,
-) -> "ClusterStores":
+) -> ClusterStores:
     """Open etcd and the metadata store, waiting forever if `patient`. Raises OperationFailed."""
     from ops.store.cluster_settings import open_cluster
 
@@ -308,7 +308,7 @@ async def join_cluster_stores(
         raise OperationFailed(str(error)) from error
 
 
-async def _warn_about_etcd_version(metastore: "EtcdMetastore") -> None:
+async def _warn_about_etcd_version(metastore: EtcdMetastore) -> None:
     """Log a warning if the running version of etcd has a known bug."""
     from placement.metastore.etcd import RECOMMENDED_VERSIONS, worst_known_bug
 
@@ -322,7 +322,7 @@ async def _warn_about_etcd_version(metastore: "EtcdMetastore") -> None:
         )
 
 
-def _commit_stats(etcd: "EtcdMetastore") -> dict[str, CommitStats]:
+def _commit_stats(etcd: EtcdMetastore) -> dict[str, CommitStats]:
     queues: dict[str, RequestCoalescer[Any]] = {"metadata": etcd.writes, "reads": etcd.reads}
     return {name: CommitStats(q.batches, q.members, q.seconds) for name, q in queues.items()}
 

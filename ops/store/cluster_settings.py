@@ -7,7 +7,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -45,7 +45,6 @@ from placement.runtime.user_files import UserFileError, read_pem_file, read_text
 
 RETRY_SECONDS = 1.0
 log = logging.getLogger("ostraka.cluster")
-_Content = TypeVar("_Content")
 
 
 def etcd_options(settings: ClusterSettings) -> EtcdOptions:
@@ -140,7 +139,7 @@ def current_cluster_key(settings: ClusterSettings) -> bytes:
     return reread_cluster_key(settings.cluster_key_file, settings.cluster_key)
 
 
-def _read_config_file(reader: Callable[[Path], _Content], path: Path) -> _Content:
+def _read_config_file[Content](reader: Callable[[Path], Content], path: Path) -> Content:
     with convert_errors(UserFileError, to=ConfigError):
         return reader(path)
 

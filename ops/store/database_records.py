@@ -76,7 +76,7 @@ class ClusterPostgresMetastore(PostgresMetastore):
 
 def open_database(
     address: DatabaseAddress, connections: int = READ_CONNECTIONS
-) -> "PostgresDatabase":
+) -> PostgresDatabase:
     from placement.metastore.postgres.server import PostgresDatabase  # asyncpg is optional
 
     return PostgresDatabase(address, connections)

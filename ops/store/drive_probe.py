@@ -6,15 +6,12 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
-from typing import TypeVar
 
 import msgspec
 
 from storage_node.drive.identification import infer_identity
 from storage_node.formats.identity import DriveIdentity, DriveRejected, read_identity
 from storage_node.io.files import OsFileLayer
-
-T = TypeVar("T")
 
 TIMEOUT_SECONDS = 10.0
 """How long to wait for a drive. This is long enough for a disk to spin up."""
@@ -33,7 +30,7 @@ class DriveDirectoryProbe(msgspec.Struct, frozen=True):
     is_responsive: bool = True
 
 
-def run_on_drives(work: Callable[[str], T], paths: Iterable[str]) -> dict[str, T]:
+def run_on_drives[T](work: Callable[[str], T], paths: Iterable[str]) -> dict[str, T]:
     """Call `work` for all paths in parallel, and return the results that arrive in time.
 
     A call to a hung drive cannot be interrupted, so it stays behind in a daemon thread. An

@@ -23,7 +23,7 @@ async def collect_drive_reports(
         try:
             async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):
                 return [(name, report) for report in await node.reports()]
-        except (PeerUnavailable, TimeoutError):
+        except PeerUnavailable, TimeoutError:
             return []
 
     responses = await asyncio.gather(*(query(*item) for item in list(nodes.items())))

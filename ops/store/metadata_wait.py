@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from ops.errors import OperationFailed
 from placement.errors import MetadataFormatTooNew, MetastoreUnavailable
@@ -11,10 +10,9 @@ from placement.membership.records import MembershipError
 
 RETRY_SECONDS = 0.5
 ATTEMPTS_BEFORE_WARNING = 4
-T = TypeVar("T")
 
 
-async def wait_for_metadata(step: Callable[[], Awaitable[T]], *, patient: bool = True) -> T:
+async def wait_for_metadata[T](step: Callable[[], Awaitable[T]], *, patient: bool = True) -> T:
     """Run `step`. If `patient`, retry until the metadata is available. Raises OperationFailed."""
     attempts, reported = 0, ""
     while True:

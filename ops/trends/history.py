@@ -19,7 +19,7 @@ class HistoryTrend(Record, frozen=True, kw_only=True):
     changes: tuple[int, ...] = ()
     sizes_bytes: tuple[int, ...] = ()
 
-    def with_sample(self, step: int, changes: int, size_bytes: int) -> "HistoryTrend":
+    def with_sample(self, step: int, changes: int, size_bytes: int) -> HistoryTrend:
         """Add a step's first sample. Missed steps show no growth, and a clock jump resets it."""
         elapsed = step - self.step
         if not elapsed and self.changes:

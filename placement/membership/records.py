@@ -24,7 +24,6 @@ cluster map says what it is for.
 
 import hashlib
 import hmac
-from typing import TypeVar
 
 import msgspec
 
@@ -172,7 +171,6 @@ class DriveRecord(MembershipRecord, frozen=True, kw_only=True):
     machine: str = ""
 
 
-R = TypeVar("R", bound=MembershipRecord)
 _encoder = msgspec.msgpack.Encoder()
 
 
@@ -181,7 +179,7 @@ def encode(record: MembershipRecord) -> bytes:
     return bytes([VERSION]) + _encoder.encode(record)
 
 
-def decode(kind: type[R], value: bytes) -> R:
+def decode[R: MembershipRecord](kind: type[R], value: bytes) -> R:
     """Parse a membership record. Raise MembershipError if it is malformed or too new."""
     if not value or value[0] != VERSION:
         raise MembershipError("a membership record was written by another version of Ostraka")

@@ -149,7 +149,7 @@ class NodeRegistrar:
         (stored,) = await self._metastore.get_many([STOPPING_NODE_KEY])
         await self._delete_own_key(STOPPING_NODE_KEY, stored)
 
-    def _on_task_done(self, task: "asyncio.Task[None]") -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         """Pass an unexpected error to `failed`, so that the unregistered node restarts."""
         error = None if task.cancelled() else task.exception()
         if error is not None and not self.failed.done():

@@ -2,7 +2,7 @@
 
 import logging
 from enum import IntEnum
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -12,7 +12,6 @@ from placement.metastore.interface import KeyValue, Metastore
 
 KEY_ROTATION: Final = ROTATIONS + b"key"
 CA_ROTATION: Final = ROTATIONS + b"ca"
-_Record = TypeVar("_Record", bound=MembershipRecord)
 _log = logging.getLogger("ostraka.membership")
 
 
@@ -91,7 +90,9 @@ async def read_rotations(membership: Metastore) -> Rotations:
     )
 
 
-def _decode_or_ignore(kind: type[_Record], found: KeyValue | None) -> _Record | None:
+def _decode_or_ignore[Record: MembershipRecord](
+    kind: type[Record], found: KeyValue | None
+) -> Record | None:
     """Treat a damaged record as missing, so that only the newest key is accepted."""
     try:
         return None if found is None else decode(kind, found.value)

@@ -6,21 +6,18 @@ of the *run* that made it, and its position in that run. A *lineage* lists where
 """
 
 from collections.abc import Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 REMEMBERED_NODE_STARTS_MAX = 16
 """The number of node starts that a drive of a cluster remembers."""
 
-_Run = TypeVar("_Run")
-_Position = TypeVar("_Position", int, tuple[int, int])
 
-
-def history_has_commit(
-    run_ends: Mapping[_Run, _Position],
-    run: _Run,
-    position: _Position,
+def history_has_commit[Run, Position: (int, tuple[int, int])](
+    run_ends: Mapping[Run, Position],
+    run: Run,
+    position: Position,
     *,
-    trusted_until: _Position | None = None,
+    trusted_until: Position | None = None,
 ) -> bool:
     """Return whether the metadata contains the commit that process start `run` made at `position`.
 

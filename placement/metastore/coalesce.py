@@ -12,7 +12,7 @@ A conflicting transaction keeps its position in the queue and joins a later batc
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import OPERATIONS_MAX, DeleteRange, Put, Range, Txn
@@ -210,10 +210,7 @@ class QueuedRequest(Protocol):
     future: asyncio.Future[Any] | None
 
 
-Item = TypeVar("Item", bound=QueuedRequest)
-
-
-class RequestCoalescer(Generic[Item]):
+class RequestCoalescer[Item: QueuedRequest]:
     """Sends concurrent metadata requests in batches.
 
     A batch holds the requests of one event loop iteration, or those that arrived while other

@@ -127,8 +127,8 @@ class Txn(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=3):
     """
 
     compares: tuple[Compare, ...] = ()
-    success: tuple["Operation", ...] = ()
-    failure: tuple["Operation", ...] = ()
+    success: tuple[Operation, ...] = ()
+    failure: tuple[Operation, ...] = ()
 
 
 Operation = Put | DeleteRange | Range | Txn
@@ -168,7 +168,7 @@ class TxnResult(msgspec.Struct, frozen=True, gc=False):
 
     succeeded: bool
     revision: int
-    results: tuple["Result", ...]
+    results: tuple[Result, ...]
 
 
 Result = PutResult | DeleteResult | RangeResult | TxnResult

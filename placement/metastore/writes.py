@@ -1,7 +1,6 @@
 """Writes that depend on an earlier read, or that are too large for one request."""
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TypeVar
 
 from placement.metastore.interface import (
     OPERATIONS_MAX,
@@ -15,8 +14,6 @@ from placement.metastore.interface import (
     key_unchanged_condition,
     prefix_end,
 )
-
-T = TypeVar("T")
 
 
 async def write_if_unchanged(metastore: Metastore, read: KeyValue, *writes: Operation) -> bool:
@@ -42,7 +39,7 @@ async def delete_first_keys(metastore: Metastore, prefix: bytes, limit: int) -> 
     return result.deleted
 
 
-def split_by_weight(
+def split_by_weight[T](
     items: Sequence[T], weigh: Callable[[T], int], most: int
 ) -> Iterator[Sequence[T]]:
     """Split `items` into nonempty slices that weigh at most `most`, unless one item is heavier."""

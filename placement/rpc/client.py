@@ -140,7 +140,7 @@ class RpcClient:
     @classmethod
     async def over_socket(
         cls, connection: socket.socket, *, name: str, silence_seconds_max: float | None = None
-    ) -> "RpcClient":
+    ) -> RpcClient:
         """Return a client for one end of a socket pair. It never reconnects.
 
         Raises OSError and ProtocolError.
@@ -150,7 +150,7 @@ class RpcClient:
         await client._dial()
         return client
 
-    def dial_child(self, child: ChildAddress) -> "RpcClient":
+    def dial_child(self, child: ChildAddress) -> RpcClient:
         """Dial one of the peer's child processes, through the same port and with the same security.
 
         The new connection sends no pings while it is idle, because this one watches the peer.
@@ -165,7 +165,7 @@ class RpcClient:
         name: str,
         randomness: Randomness | None = None,
         child: ChildAddress | None = None,
-    ) -> "RpcClient":
+    ) -> RpcClient:
         """Return a client that connects in the background. Calls fail until it is connected."""
         client = cls(target, name=name, randomness=randomness)
         if child is not None:
@@ -181,7 +181,7 @@ class RpcClient:
         name: str,
         timeout_seconds: float = 5,
         randomness: Randomness | None = None,
-    ) -> "RpcClient":
+    ) -> RpcClient:
         """Return a connected client, retrying until the timeout, or raise PeerUnavailable."""
         client = cls(target, name=name, randomness=randomness)
         try:
@@ -208,7 +208,7 @@ class RpcClient:
         timeout_seconds: float = 30,
         priority: int | None = None,
         is_job: bool = False,
-    ) -> "asyncio.Future[Reply]":
+    ) -> asyncio.Future[Reply]:
         """Send a request and return a future for its reply.
 
         The future fails with RemoteError, RequestNotSent or ResponseLost, and cancelling it notifies the
@@ -239,7 +239,7 @@ class RpcClient:
 
     async def stream(
         self, verb: int, header: Buffer, payload: Sequence[Buffer] = ()
-    ) -> AsyncGenerator[Reply, None]:
+    ) -> AsyncGenerator[Reply]:
         """Send a request and yield the peer's stream of replies. Closing the iterator cancels it.
 
         Raise RemoteError, RequestNotSent, or ResponseLost if the connection breaks or the consumer falls
@@ -369,7 +369,7 @@ class RpcClient:
         self._last_failure = message
 
     def _on_open(
-        self, protocol: FramedProtocol, opening: "asyncio.Future[None]", hello: Hello
+        self, protocol: FramedProtocol, opening: asyncio.Future[None], hello: Hello
     ) -> None:
         if self._closed or opening.done():
             protocol.abort()
@@ -388,7 +388,7 @@ class RpcClient:
             callback()
 
     def _on_lost(
-        self, protocol: FramedProtocol, opening: "asyncio.Future[None]", error: Exception | None
+        self, protocol: FramedProtocol, opening: asyncio.Future[None], error: Exception | None
     ) -> None:
         if not opening.done():
             opening.set_exception(

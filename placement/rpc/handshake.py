@@ -57,7 +57,7 @@ class ClusterKey:
     def __repr__(self) -> str:
         return "ClusterKey(…)"
 
-    def for_plain_transfers(self) -> "ClusterKey":
+    def for_plain_transfers(self) -> ClusterKey:
         """Return the key for the unencrypted connections of a port that otherwise requires TLS.
 
         With the same key, someone on the network path could relay such a connection's handshake
@@ -172,7 +172,7 @@ class TcpEndpoint:
     node: str = ""
     """The storage node that is expected there. Another one may have taken over its address."""
 
-    def without_tls(self) -> "TcpEndpoint":
+    def without_tls(self) -> TcpEndpoint:
         """Return the endpoint for unencrypted shard transfers, which the peer must allow."""
         return replace(self, tls=None, key=self.key.for_plain_transfers())
 

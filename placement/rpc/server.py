@@ -63,7 +63,7 @@ class Request:
 
     def __init__(
         self,
-        connection: "Connection",
+        connection: Connection,
         request_id: int,
         verb: int,
         flags: int,
@@ -152,7 +152,7 @@ class Request:
             _log.error("an RPC handler failed", extra={"verb": self.verb}, exc_info=error)
             self.fail(ErrorCode.INTERNAL, f"{type(error).__name__}: {error}")
 
-    def _on_task_done(self, task: "asyncio.Task[None]") -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if task.cancelled():
             self.fail_with_exception(asyncio.CancelledError())
         elif (error := task.exception()) is not None:
@@ -177,7 +177,7 @@ class Connection:
 
     def __init__(
         self,
-        server: "RpcServer",
+        server: RpcServer,
         key: ClusterKey | None = None,
         allowed_verbs: Collection[int] = (),
     ) -> None:
@@ -204,7 +204,7 @@ class Connection:
         )
 
     @property
-    def server(self) -> "RpcServer":
+    def server(self) -> RpcServer:
         return self._server
 
     @property
@@ -257,12 +257,12 @@ class Connection:
         if not self._reading:
             self._update_flow_control()
 
-    def track_task(self, task: "asyncio.Task[None]") -> None:
+    def track_task(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     @property
-    def tasks(self) -> tuple["asyncio.Task[None]", ...]:
+    def tasks(self) -> tuple[asyncio.Task[None], ...]:
         return tuple(self._tasks)
 
     def _on_open(self, hello: Hello) -> None:
@@ -518,7 +518,7 @@ def _remove_stale_socket(path: str, *, replaces: bool) -> None:
         probe.settimeout(1)
         try:
             probe.connect(path)
-        except (ConnectionRefusedError, FileNotFoundError):
+        except ConnectionRefusedError, FileNotFoundError:
             with suppress(FileNotFoundError):
                 os.unlink(path)
             return

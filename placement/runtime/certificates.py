@@ -54,7 +54,7 @@ def describe_file(path: str, blocks: tuple[bytes, ...], *, is_ca: bool) -> Loade
                 int(parsed.not_valid_before_utc.timestamp()),
                 parsed.subject.rfc4514_string() or f"serial {parsed.serial_number:x}",
             )
-        except (ValueError, x509.InvalidVersion, UnsupportedAlgorithm):  # OpenSSL accepts more
+        except ValueError, x509.InvalidVersion, UnsupportedAlgorithm:  # OpenSSL accepts more
             has_unknown_expiry = True
             continue
         identity = (one.subject, key) if is_ca else block

@@ -56,6 +56,6 @@ class CpuPressureMeter:
         """Return the nanoseconds that the thread has spent running and waiting to run."""
         try:
             ran, waited, _ = self._schedstat.read_text().split()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return 0, 0
         return int(ran), int(waited)

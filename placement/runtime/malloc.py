@@ -43,7 +43,7 @@ def tune_allocator() -> bool:
     """
     try:
         mallopt = ctypes.CDLL(None).mallopt
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return False
     settings = (
         (_M_MMAP_THRESHOLD, _MMAP_SIZE_BYTES),
@@ -76,14 +76,14 @@ class HeapTrimmer:
         """The process's CPU time at the last samples."""
 
     @classmethod
-    def for_process(cls) -> "HeapTrimmer | None":
+    def for_process(cls) -> HeapTrimmer | None:
         """Return a trimmer for the main heap, or None without `mallinfo2` or /proc."""
         try:
             library = ctypes.CDLL(None)
             mallinfo, trim = library.mallinfo2, library.malloc_trim
             # This stays open, so that sampling works when the process has no descriptor left.
             statm = os.open("/proc/self/statm", os.O_RDONLY)
-        except (OSError, AttributeError):
+        except OSError, AttributeError:
             return None
         mallinfo.restype = _MallInfo
         trim.argtypes = [ctypes.c_size_t]

@@ -42,7 +42,7 @@ class PriorityLimiter:
             heapq.heappop(self._waiters)
 
     @asynccontextmanager
-    async def acquire_reservation(self, amount: int, priority: int) -> AsyncIterator["Reservation"]:
+    async def acquire_reservation(self, amount: int, priority: int) -> AsyncIterator[Reservation]:
         await self.acquire(amount, priority)
         reservation = Reservation(self, amount)
         try:

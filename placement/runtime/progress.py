@@ -5,9 +5,7 @@ The listener is part of the task's context, so tasks that a job starts report to
 
 from collections.abc import AsyncIterable, AsyncIterator
 from contextvars import ContextVar
-from typing import Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Protocol
 
 
 class ProgressListener(Protocol):
@@ -44,7 +42,7 @@ def note_failure(error: BaseException) -> None:
         listener.note_failure(error)
 
 
-async def note_each(items: AsyncIterable[T]) -> AsyncIterator[T]:
+async def note_each[T](items: AsyncIterable[T]) -> AsyncIterator[T]:
     """Yield the items, and note progress for each."""
     async for item in items:
         note_progress()

@@ -38,14 +38,14 @@ _state: Final = _ThreadState()
 
 
 @types.coroutine
-def next_stage() -> Generator[object, None, None]:
+def next_stage() -> Generator[object]:
     """Let the other coroutines of the batch catch up, without running the event loop."""
     if _state.has_other_coroutines:
         yield _NEXT_STAGE
 
 
 @types.coroutine
-def require_task() -> Generator[object, None, None]:
+def require_task() -> Generator[object]:
     """Move a coroutine that `StageRunner` runs into an asyncio task, if it is not in one."""
     if _state.is_in_batch:
         yield None
@@ -91,7 +91,7 @@ class StageRunner:
                 signal = coroutine.send(None)
             except StopIteration:
                 continue
-            except (Exception, asyncio.CancelledError):
+            except Exception, asyncio.CancelledError:
                 logger.exception("%r failed", coroutine)
                 continue
             if signal is _NEXT_STAGE:

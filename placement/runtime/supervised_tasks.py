@@ -4,14 +4,12 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from placement.runtime.clock import Clock
 
 RESTART_DELAY_SECONDS = 0.5
 log = logging.getLogger("ostraka.tasks")
-
-T = TypeVar("T")
 
 
 def start_restarting_task(
@@ -23,7 +21,7 @@ def start_restarting_task(
         while True:
             try:
                 await work()
-            except (Exception, asyncio.CancelledError):
+            except Exception, asyncio.CancelledError:
                 if is_being_cancelled():
                     raise
                 log.exception("%s: internal error; restarting the task", name)
@@ -39,7 +37,7 @@ async def cancel_and_wait(task: asyncio.Task[Any] | None) -> None:
         await asyncio.wait((task,))
 
 
-async def cancel_all(tasks: Collection[asyncio.Future[T]]) -> list[T | BaseException]:
+async def cancel_all[T](tasks: Collection[asyncio.Future[T]]) -> list[T | BaseException]:
     """Cancel the tasks, wait until they end, and return their results or exceptions."""
     for task in tasks:
         task.cancel()
@@ -53,7 +51,7 @@ async def wait_at_most(seconds: float, work: Awaitable[object]) -> None:
             await work
 
 
-async def gather_all(awaitables: Iterable[Awaitable[T]]) -> list[T]:
+async def gather_all[T](awaitables: Iterable[Awaitable[T]]) -> list[T]:
     """Wait for all awaitables and return their results. Unlike `asyncio.gather`, raise the first
     error only after all have finished."""
     results: list[T] = []

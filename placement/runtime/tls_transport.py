@@ -47,7 +47,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         protocol: asyncio.BufferedProtocol,
         context: ssl.SSLContext,
         server_hostname: str | None = None,
-        handshake: "asyncio.Future[None] | None" = None,
+        handshake: asyncio.Future[None] | None = None,
         handshake_seconds: float | None = None,
     ) -> None:
         """Create the client side if `server_hostname` is given, and otherwise the server side.
@@ -233,7 +233,7 @@ async def connect_tls(
 
 
 async def complete_handshake(
-    connecting: Awaitable[tuple[asyncio.Transport, object]], handshake: "asyncio.Future[None]"
+    connecting: Awaitable[tuple[asyncio.Transport, object]], handshake: asyncio.Future[None]
 ) -> None:
     """Wait for a TCP connection and for its TLS handshake, and abort it if that fails."""
     try:

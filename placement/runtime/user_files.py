@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final
 
 import msgspec
 
@@ -16,8 +16,6 @@ from placement.runtime.user_text import TextError, decode_text, parse_json
 
 SIZE_MAX_BYTES: Final = 1 << 20
 _PEM_SIZE_MAX_BYTES: Final = 16 << 20
-
-_Model = TypeVar("_Model")
 
 
 class UserFileError(OSError, ValueError):
@@ -63,7 +61,7 @@ def read_secret_file(path: str | Path) -> str:
     return secret
 
 
-def read_json_file(path: str | Path, model: type[_Model]) -> _Model:
+def read_json_file[Model](path: str | Path, model: type[Model]) -> Model:
     """Parse a JSON settings file and validate it as `model`. Raises UserFileError.
 
     The last of two equal keys applies, so that a store still starts with a file that earlier

@@ -112,7 +112,7 @@ def parse_json(text: str, *, allow_duplicate_keys: bool = False) -> Any:
         document = json.loads(text)
     except json.JSONDecodeError as error:
         raise _explain_syntax_error(error) from None
-    except (RecursionError, ValueError):
+    except RecursionError, ValueError:
         _check_tokens(text, allow_duplicate_keys)  # finds the deep bracket or the long number
         raise TextError(TextErrorCause.TOO_DEEP) from None
     _check_tokens(text, allow_duplicate_keys)

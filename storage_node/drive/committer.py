@@ -83,7 +83,7 @@ class CommitTarget(Protocol):
     log: SegmentLog
     probe: DriveProbe
 
-    def apply(self, records: "list[PendingRecord]", seconds: float) -> None: ...
+    def apply(self, records: list[PendingRecord], seconds: float) -> None: ...
 
 
 class PendingRecord(msgspec.Struct, gc=False, eq=False):
@@ -170,7 +170,7 @@ class Committer:
             self._wake.set_result(None)
 
     @staticmethod
-    def _log_failure(task: "asyncio.Task[None]") -> None:
+    def _log_failure(task: asyncio.Task[None]) -> None:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             log.critical(
@@ -341,7 +341,7 @@ def _encode_records(drive: CommitTarget, records: list[PendingRecord]) -> list[B
     return buffers
 
 
-def _ignore_task_exception(task: "asyncio.Task[None]") -> None:
+def _ignore_task_exception(task: asyncio.Task[None]) -> None:
     if not task.cancelled():
         task.exception()
 

@@ -130,7 +130,7 @@ def _read_id_from_segments(files: FileLayer, root: str) -> DriveId | None:
     drive_ids: set[DriveId] = set()
     try:
         segments = list_segments(files, f"{root}/{SEGMENTS}")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     for segment in segments[-SEGMENT_HEADERS_MAX:]:
         fd = files.open(segment_path(root, segment), os.O_RDONLY)
@@ -213,7 +213,7 @@ def _create_or_adopt(
         fsync_directory(files, os.path.dirname(path) or ".")
     try:
         names = files.listdir(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     if not ALLOWED_IN_EMPTY_DRIVE.issuperset(names):
         restored = _restore_identity(files, directory)

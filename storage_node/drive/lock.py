@@ -35,7 +35,7 @@ class DriveLock:
                     self.descriptors[path] = self._files.lock(path)
                     if held is not None:
                         self._files.close(held)
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 return
 
     def release(self) -> None:

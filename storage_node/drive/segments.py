@@ -166,9 +166,7 @@ class SegmentLog:
             lambda future: self._on_prewritten(active, end, future)
         )
 
-    def _on_prewritten(
-        self, active: ActiveSegment, end: int, future: "asyncio.Future[None]"
-    ) -> None:
+    def _on_prewritten(self, active: ActiveSegment, end: int, future: asyncio.Future[None]) -> None:
         self._prewriting = False
         error = future.exception()
         if error is None:

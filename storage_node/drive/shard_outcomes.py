@@ -27,7 +27,7 @@ async def describe_listed_shard(drive: Drive, key: bytes, data: bytes) -> ShardI
     entry, envelope = decode_entry(data), b""
     try:
         envelope = await drive.reader.read_envelope(parse_shard_key(key), entry)
-    except (FileNotFoundError, ShardMismatch):
+    except FileNotFoundError, ShardMismatch:
         pass
     except OSError as error:
         if await drive.probe.handle_read_error(error) is not ShardOutcome.DAMAGED:

@@ -45,10 +45,10 @@ class DriveSlot:
     was_opened: bool = False
     has_reserve_file: bool = False
     repairs: Counter[str] = field(default_factory=Counter)
-    rebuild: "asyncio.Future[None] | None" = field(default=None)
+    rebuild: asyncio.Future[None] | None = field(default=None)
     count: ShardCounter | None = None
-    counting: "asyncio.Future[None] | None" = field(default=None)
-    maintenance: "asyncio.Task[None] | None" = field(default=None)
+    counting: asyncio.Future[None] | None = field(default=None)
+    maintenance: asyncio.Task[None] | None = field(default=None)
 
     def report(self) -> DriveReport:
         drive = self.drive

@@ -9,7 +9,6 @@ import contextlib
 import errno
 import os
 from collections.abc import Callable
-from typing import TypeVar
 
 from placement.errors import NO_SPACE_ERRNOS
 from storage_node.formats.layout import TMP
@@ -18,8 +17,6 @@ from storage_node.io.files import FileLayer
 BLOCK_SIZE_BYTES = 4096
 UNREADABLE_BLOCKS_MAX = 16
 """The most unreadable blocks that one read tolerates before the disk counts as failing."""
-
-T = TypeVar("T")
 
 
 def may_be_bad_sector(error: OSError) -> bool:
@@ -48,7 +45,7 @@ def probe_drive(files: FileLayer, root: str) -> None:
         files.unlink(path)
 
 
-def read_unless_bad_sector(files: FileLayer, root: str, read: Callable[[], T]) -> T | None:
+def read_unless_bad_sector[T](files: FileLayer, root: str, read: Callable[[], T]) -> T | None:
     """Call `read`, or return None if it fails twice on a working drive. Raises OSError."""
     for _ in range(2):
         try:

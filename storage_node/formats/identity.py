@@ -94,7 +94,7 @@ def decode_identity(data: bytes, path: str) -> DriveIdentity:
         fields: dict[str, Any] = json.loads(data)
         min_reader_version = int(fields["min_reader_version"])
         is_checked = has_checksum(fields)
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         raise damaged from None
     if is_checked and not has_valid_checksum(fields):
         raise damaged
@@ -110,14 +110,14 @@ def decode_identity(data: bytes, path: str) -> DriveIdentity:
             DriveId(bytes.fromhex(fields["replaces"])) if "replaces" in fields else None,
             is_checked,
         )
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise damaged from None
 
 
 def read_identity(files: FileLayer, path: str) -> DriveIdentity | None:
     try:
         data = read_small_file(files, f"{path}/{IDENTITY_NAME}", IDENTITY_SIZE_BYTES_MAX)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     return decode_identity(data, path)
 

@@ -54,7 +54,7 @@ class MetadataMark(NamedTuple):
     snapshot: int = 0
     part: int = 0
 
-    def is_newer_than(self, present: "MetadataMark") -> bool:
+    def is_newer_than(self, present: MetadataMark) -> bool:
         """Return whether the drive has seen newer metadata than the cluster's `present` one."""
         if self.incarnation != present.incarnation:
             return self.incarnation > present.incarnation

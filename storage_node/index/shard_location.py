@@ -51,7 +51,7 @@ class ShardSpan(NamedTuple):
         is_near = 0 <= proof_start <= size + FOOTER_READ_GAP_BYTES_MAX
         return max(size, proof_start + len(self.proof)) if is_near else size
 
-    def without_identity_check(self) -> "ShardSpan":
+    def without_identity_check(self) -> ShardSpan:
         return self._replace(proof=b"", proof_at=self.offset)
 
     def read(self, pread: Pread) -> Buffer | None:

@@ -104,11 +104,11 @@ class BlockingCallRunner:
         return OSError(errno.ETIMEDOUT, f"{operation} stalled")
 
 
-def _wake(waiter: "asyncio.Future[None]") -> None:
+def _wake(waiter: asyncio.Future[None]) -> None:
     if not waiter.done():
         waiter.set_result(None)
 
 
-def _discard_late_result(late: "asyncio.Future[T]", discard: Callable[[T], None] | None) -> None:
+def _discard_late_result[T](late: asyncio.Future[T], discard: Callable[[T], None] | None) -> None:
     if not late.cancelled() and late.exception() is None and discard is not None:
         discard(late.result())

@@ -224,7 +224,7 @@ def exists(files: FileLayer, path: str) -> bool:
     """Return whether `path` exists. Errors other than a missing file are raised."""
     try:
         files.stat(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     return True
 

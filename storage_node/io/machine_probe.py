@@ -37,7 +37,7 @@ class MachineProbe:
             call = self._offload(partial(self._write, root))
             call.add_done_callback(partial(self._finish, root, now))
 
-    def _finish(self, root: str, began: float, call: "asyncio.Future[None]") -> None:
+    def _finish(self, root: str, began: float, call: asyncio.Future[None]) -> None:
         self._running.remove(root)
         # An error says nothing about the machine. The drive's own checks report it.
         if not call.cancelled() and call.exception() is None:

@@ -17,7 +17,7 @@ _CallQueue = SimpleQueue[tuple[Callable[[], Any], "asyncio.Future[Any]"] | None]
 class BlockingExecutor(Protocol):
     """An executor for calls that may block."""
 
-    def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]": ...
+    def __call__(self, work: Callable[[], T]) -> asyncio.Future[T]: ...
 
     def close(self) -> None:
         """Wait for running calls and shut down."""
@@ -42,7 +42,7 @@ class ThreadBlockingExecutor:
         """One entry for each thread that has finished a call and has not been given another."""
         self._stop_threads = weakref.finalize(self, self._calls.put, None)
 
-    def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":
+    def __call__(self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Start `work`. Raises RuntimeError after `close`."""
         if not self._stop_threads.alive:
             raise RuntimeError("the disk threads are shut down")
@@ -77,7 +77,7 @@ def _serve_calls(calls: _CallQueue, idle: list[None]) -> None:
     calls.put(None)
 
 
-def _run_call(work: Callable[[], T], future: "asyncio.Future[T]", idle: list[None]) -> None:
+def _run_call[T](work: Callable[[], T], future: asyncio.Future[T], idle: list[None]) -> None:
     outcome: Any = None
     setter: Callable[[Any], None] = future.set_result
     try:
@@ -91,12 +91,12 @@ def _run_call(work: Callable[[], T], future: "asyncio.Future[T]", idle: list[Non
 
 
 def _resolve_future(
-    future: "asyncio.Future[Any]", setter: Callable[[Any], None], outcome: object
+    future: asyncio.Future[Any], setter: Callable[[Any], None], outcome: object
 ) -> None:
     if not future.cancelled():
         setter(outcome)
 
 
-def _call_in_loop(future: "asyncio.Future[Any]", *call: Any) -> None:
+def _call_in_loop(future: asyncio.Future[Any], *call: Any) -> None:
     with suppress(RuntimeError):  # the loop is closed, so nobody waits for the future
         future.get_loop().call_soon_threadsafe(*call)

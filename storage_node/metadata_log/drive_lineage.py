@@ -48,7 +48,7 @@ def read_last_records(
     """Return a drive's newest log records, back to `revision` at most. Raises OSError."""
     try:
         return read_last_log_records(files, root, secret, 0, revision, windows_max=TAIL_WINDOWS_MAX)
-    except (FileNotFoundError, NotADirectoryError):  # the drive was never opened
+    except FileNotFoundError, NotADirectoryError:  # the drive was never opened
         return []
 
 

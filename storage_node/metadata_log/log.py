@@ -315,7 +315,7 @@ def read_last_log_records(
                     record = decode_record(
                         b"".join([record_pieces[n].data for n in range(piece.total)])
                     )
-                except (LogDamaged, KeyError):
+                except LogDamaged, KeyError:
                     continue
                 records.append((record, piece))
                 if not piece.is_copy and (

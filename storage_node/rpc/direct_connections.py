@@ -104,7 +104,7 @@ class DirectConnections:
             parts = split_request(
                 verb, header, payload, layout.drives.__getitem__, len(layout.names)
             )
-        except (KeyError, ProtocolError):  # a drive is new, or the node should report the error
+        except KeyError, ProtocolError:  # a drive is new, or the node should report the error
             return None
         connections = []
         for part in parts:

@@ -170,7 +170,7 @@ class _LocalDrive:
             return await self._fds.read_in_thread(
                 self._calls, span.path, read_span, is_sequential=not entry.segment
             )
-        except (FileNotFoundError, ShardMismatch):
+        except FileNotFoundError, ShardMismatch:
             return None  # deleted, compacted, damaged or offline: the node knows which
 
     def _read_record(self, location: _RecordLocation, offset: int, length: int) -> Buffer | None:
@@ -276,7 +276,7 @@ class LocalNodeClient(NodeClient):
         began = monotonic()
         try:
             data = drive.read(read.shard, read.offset, read.length)
-        except (FileNotFoundError, ShardMismatch):
+        except FileNotFoundError, ShardMismatch:
             return None  # deleted, compacted, damaged or offline: the node knows which
         except _LOCAL_READ_ERRORS:
             self._disable_direct_reads(read.drive, drive)
@@ -393,7 +393,7 @@ class SameHostNodeClient(LocalNodeClient):
     def _is_local(self, drive_id: DriveId, path: str) -> bool:
         try:
             identity = read_identity(self._files, path)
-        except (OSError, DriveRejected):
+        except OSError, DriveRejected:
             return False
         return (
             identity is not None

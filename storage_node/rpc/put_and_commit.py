@@ -66,7 +66,7 @@ _read_responses: MessageDecoder[list[PutAndCommitResponse]] = MessageDecoder(
 class _PendingWrite(NamedTuple):
     message: PutAndCommitMessage
     payload: Sequence[Buffer]
-    future: "asyncio.Future[PutAndCommitResult]"
+    future: asyncio.Future[PutAndCommitResult]
 
 
 class PutAndCommitClient:
@@ -135,7 +135,7 @@ class PutAndCommitClient:
         call.add_done_callback(partial(_deliver_responses, waiting))
 
 
-def _deliver_responses(waiting: list[_PendingWrite], call: "asyncio.Future[Reply]") -> None:
+def _deliver_responses(waiting: list[_PendingWrite], call: asyncio.Future[Reply]) -> None:
     try:
         responses = _read_responses(call.result().header)
         for write, response in zip(waiting, responses, strict=True):

@@ -7,7 +7,7 @@ concatenated bytes of shards. Message fields are positional, so add new ones at 
 import struct
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import asdict, astuple
@@ -157,8 +157,6 @@ class ProcessLayout(msgspec.Struct, array_like=True):
     drives: dict[DriveId, int]
 
 
-T = TypeVar("T")
-
 _encoder = msgspec.msgpack.Encoder()
 OUTCOMES = tuple(sorted(ShardOutcome, key=lambda outcome: outcome.value))
 _OUTCOME_BYTES = {outcome: outcome.value for outcome in ShardOutcome}
@@ -174,7 +172,7 @@ def encode(message: Any) -> bytes:
     return _VERSION_BYTE + _encoder.encode(message)
 
 
-class MessageDecoder(Generic[T]):
+class MessageDecoder[T]:
     """Decodes node protocol messages of one type."""
 
     def __init__(self, message_type: Any) -> None:
@@ -190,7 +188,7 @@ class MessageDecoder(Generic[T]):
             raise ProtocolError(f"malformed node message: {error}") from None
 
 
-def require_batch_size(messages: list[T]) -> list[T]:
+def require_batch_size[T](messages: list[T]) -> list[T]:
     """Return `messages` unchanged. Raises ValueError if there are more than `BATCH_COUNT_MAX`."""
     if len(messages) > BATCH_COUNT_MAX:
         raise ValueError("too many shards in one message")
@@ -243,7 +241,7 @@ def holders_from_wire(
             holder = DriveId(drive)
             for blob, index in SHARD_KEY.iter_unpack(keys):
                 holders[blob].append((holder, index))
-    except (KeyError, struct.error):
+    except KeyError, struct.error:
         raise ProtocolError("the response lists shards that were not requested") from None
     return tuple([holders[blob] for blob in blobs])
 
@@ -269,7 +267,8 @@ def staged_to_wire(value: StagedShard | ShardOutcome) -> tuple[int, str] | int:
 
 def report_to_wire(report: DriveReport, *, added: int) -> tuple[object, ...]:
     """Encode a drive report for a client that knows `added` of the newer fields."""
-    fields = astuple(DriveReportMessage(**asdict(report) | {"condition": report.condition.value}))
+    values: dict[str, Any] = asdict(report) | {"condition": report.condition.value}
+    fields = astuple(DriveReportMessage(**values))
     return fields[: _ORIGINAL_REPORT_FIELD_COUNT + max(added, 0)]
 
 
@@ -279,4 +278,5 @@ def report_from_wire(message: DriveReportMessage) -> DriveReport:
         condition = DriveCondition(message.condition)
     except ValueError:
         raise ProtocolError(f"unknown drive condition: {message.condition}") from None
-    return DriveReport(**asdict(message) | {"condition": condition})
+    values: dict[str, Any] = asdict(message) | {"condition": condition}
+    return DriveReport(**values)

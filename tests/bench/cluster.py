@@ -23,7 +23,7 @@ COMMAND = ("--etcd", "1", "--nodes", "2", "--drives", "3", "--gateways", "1", "-
 class ClusterProcess(StoreProcess):
     """A local cluster behind the interface of a single store process."""
 
-    def start(self, timeout_seconds: float = 90) -> "ClusterProcess":
+    def start(self, timeout_seconds: float = 90) -> ClusterProcess:
         """Start it and wait for its description."""
         self.directory.mkdir(parents=True, exist_ok=True)
         self._stdout, output = os.pipe()

@@ -56,7 +56,7 @@ async def respond(request: HttpRequest) -> S3Response:
     return S3Response(200, headers, b"" if data else BODY)
 
 
-def serve(listener: socket.socket, pipe: "multiprocessing.connection.Connection") -> None:
+def serve(listener: socket.socket, pipe: multiprocessing.connection.Connection) -> None:
     """The server process: reports its CPU seconds whenever it is asked."""
 
     async def main() -> None:

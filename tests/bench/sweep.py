@@ -142,8 +142,9 @@ def main() -> None:
     rows = []
     for objects in options.objects:
         with tempfile.TemporaryDirectory() as directory:
-            ready = multiprocessing.Event()
-            node = multiprocessing.Process(target=serve, args=(Path(directory), ready))
+            context = multiprocessing.get_context("fork")
+            ready = context.Event()
+            node = context.Process(target=serve, args=(Path(directory), ready))
             node.start()
             try:
                 if not ready.wait(60):

@@ -111,7 +111,7 @@ class Client(threading.Thread):
             cause = f"{error.response['ResponseMetadata']['HTTPStatusCode']} {code}"
         except EndpointConnectionError:
             cause, message = failures.CONNECTION_REFUSED, ""
-        except (ConnectTimeoutError, ReadTimeoutError):
+        except ConnectTimeoutError, ReadTimeoutError:
             cause, message = failures.TIMEOUT, ""
         except BotoCoreError as error:
             is_corrupt = "Checksum" in type(error).__name__

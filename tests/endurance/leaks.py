@@ -22,7 +22,7 @@ class Levels(NamedTuple):
     late: float
 
     @classmethod
-    def of(cls, samples: Sequence[float]) -> "Levels":
+    def of(cls, samples: Sequence[float]) -> Levels:
         """Summarize samples that were taken at equal intervals."""
         count = len(samples)
         if count < SAMPLES_MIN:

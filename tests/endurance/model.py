@@ -37,7 +37,7 @@ class Piece(NamedTuple):
     is_compressible: bool
 
     @classmethod
-    def choose(cls, chance: random.Random, size_bytes: int) -> "Piece":
+    def choose(cls, chance: random.Random, size_bytes: int) -> Piece:
         offset = chance.randrange(POOL_SIZE_BYTES - size_bytes)
         return cls(offset, size_bytes, chance.random() < 0.5)
 

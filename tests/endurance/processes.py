@@ -41,7 +41,7 @@ def sample_processes(machine: Machine) -> list[Sample]:
     for pid in tree(process.pid) if process else ():
         try:
             status = Path(f"/proc/{pid}/status").read_text()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         name = status.partition("\n")[0].removeprefix("Name:").strip()
         memory_bytes = 1024 * sum(map(int, _MEMORY_FIELDS.findall(status)))

@@ -108,7 +108,7 @@ class Browser:
         assert "sessionId" in created, created
         self._session = f"/session/{created['sessionId']}"
 
-    def __enter__(self) -> "Browser":
+    def __enter__(self) -> Browser:
         return self
 
     def __exit__(

@@ -286,7 +286,7 @@ class DamagedStore:
         """Return whether client requests succeed. Raises AssertionError for wrong contents."""
         try:
             self.check_contents()
-        except (ClientError, BotoCoreError):
+        except ClientError, BotoCoreError:
             return False
         return True
 

@@ -49,7 +49,8 @@ def assert_contents(store: StoreProcess, stored: dict[str, bytes]) -> None:
 
 def drive_status(store: StoreProcess, path: Path) -> dict[str, Any]:
     store.read(0)  # the store would block on a full output pipe
-    return next(drive for drive in store.admin("status")["drives"] if drive["path"] == str(path))
+    drives: list[dict[str, Any]] = store.admin("status")["drives"]
+    return next(drive for drive in drives if drive["path"] == str(path))
 
 
 def await_drive_state(store: StoreProcess, path: Path, *states: str) -> None:

@@ -92,7 +92,7 @@ class Namespaces:
             device = "eth0" if here else "bridge"
             self._in(self._name(here), "neigh", verb, self.address(there), "dev", device, *words)
 
-    def start(self, number: int, command: Sequence[str], log: Path) -> "subprocess.Popen[bytes]":
+    def start(self, number: int, command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
         """Run a command on a machine, or on the bridge's host if `number` is 0. Killing the process
         also kills its children.
         """

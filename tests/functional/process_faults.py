@@ -68,7 +68,7 @@ class Killer:
         self._failure: BaseException | None = None
         self.killed: list[str] = []
 
-    def __enter__(self) -> "Killer":
+    def __enter__(self) -> Killer:
         self._thread.start()
         return self
 

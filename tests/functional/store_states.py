@@ -38,7 +38,7 @@ class State:
     name: str
     path: Path
     objects: dict[str, bytes]
-    parent: "State | None"
+    parent: State | None
 
     def __repr__(self):
         return self.name
@@ -100,7 +100,7 @@ def read_objects(s3, keys):
     def read(key):
         try:
             return s3.get_object(Bucket=BUCKET, Key=key)["Body"].read()
-        except (BotoCoreError, ClientError):
+        except BotoCoreError, ClientError:
             return None
 
     with ThreadPoolExecutor(len(keys) or 1) as threads:

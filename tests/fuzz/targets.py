@@ -98,7 +98,7 @@ def _tolerant(parse: Callable[[bytes], object]) -> Callable[[bytes], None]:
             _check_error(error)
         except MalformedPolicy as error:
             str(error).encode()
-        except (IamError, InvalidHttpError):
+        except IamError, InvalidHttpError:
             return
 
     return feed

@@ -48,7 +48,7 @@ def issue_leaf(name, ca):
 
 
 def rotate(*words, status=0):
-    command = [CHART.parent / "rotate-secrets.sh", "clay", "pots", "ca", *words]
+    command = [str(CHART.parent / "rotate-secrets.sh"), "clay", "pots", "ca", *words]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == status, done.stdout + done.stderr
     return done.stderr

@@ -53,7 +53,7 @@ def lets(call: Any, **arguments: Any) -> bool:
     return True
 
 
-def run(script: str, *arguments: str, **environment: str) -> "subprocess.CompletedProcess[str]":
+def run(script: str, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
     return run_program([str(FILES / script), *arguments], CLEAN_ENVIRONMENT | environment, 60)
 
 
@@ -170,7 +170,7 @@ def test_iam_errors_name_the_user(store: StoreProcess, tmp_path: Path) -> None:
     document = tmp_path / "wanted.json"
     environment = {**environment_of(store), "USERS_FOLDER": str(tmp_path)}
 
-    def provision(secret: str, policy: dict[str, Any]) -> "subprocess.CompletedProcess[str]":
+    def provision(secret: str, policy: dict[str, Any]) -> subprocess.CompletedProcess[str]:
         (folder / "access-key").write_text("BOBS_KEY")
         (folder / "secret-key").write_text(secret)
         users = [{"name": "bob", "policies": {"own": policy}}]

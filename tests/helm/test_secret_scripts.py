@@ -40,7 +40,7 @@ def merge(old, patch):
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    server: "Kubernetes"
+    server: Kubernetes
 
     def respond(self, status, body=None):
         self.send_response(status)

@@ -23,7 +23,7 @@ WHOLE = [b"first", b"second", hashlib.sha256(b"firstsecond").digest()]
 
 
 def save(folder, keep, *urls, **environment):
-    command = [sys.executable, SCRIPT, folder, str(keep), *urls]
+    command = [sys.executable, str(SCRIPT), folder, str(keep), *urls]
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 

@@ -92,7 +92,7 @@ def create_network(layout: PrivateLayout) -> None:
 def is_ready(api: Api) -> bool:
     try:
         return list(api.lines("/readyz", timeout_seconds=10)) == [b"ok"]
-    except (OSError, ApiError):
+    except OSError, ApiError:
         return False
 
 

@@ -199,7 +199,7 @@ class Release:
             path = f"{self.path('pods')}/{port}/proxy/metrics"
             try:
                 metrics = b"".join(self.api.lines(path, timeout_seconds=30)).decode()
-            except (ApiError, TimeoutError):
+            except ApiError, TimeoutError:
                 return False
             gauges = dict(re.findall(r"^(\w+) (\S+)$", metrics, re.MULTILINE))
             if any(float(gauges.get(name, "nan")) != value for name, value in wanted.items()):

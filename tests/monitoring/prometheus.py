@@ -36,7 +36,7 @@ class Prometheus:
     url: str = ""
     _log: Path = field(init=False)
 
-    def start(self) -> "Prometheus":
+    def start(self) -> Prometheus:
         """Start it and wait until it answers."""
         (port,) = free_ports(1)
         self.url = f"http://127.0.0.1:{port}"

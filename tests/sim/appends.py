@@ -30,7 +30,7 @@ def has_appends(seed: int) -> bool:
 class AppendWorkload:
     """Appends to logs, and remembers at each offset what was acknowledged or may have been stored."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._acknowledged: dict[str, dict[int, bytes]] = defaultdict(dict)
         self._possible: dict[str, dict[int, list[bytes]]] = defaultdict(lambda: defaultdict(list))

@@ -17,7 +17,7 @@ VERSIONED = "urns"
 MAKE_SECONDS = 120.0
 
 
-async def remake_bucket(client: "Client") -> None:
+async def remake_bucket(client: Client) -> None:
     """Empty, delete and recreate the bucket, then read it through another gateway.
 
     A successful DeleteBucket is recorded as a read that found every key absent.
@@ -63,7 +63,7 @@ async def remake_bucket(client: "Client") -> None:
         world.remaking = False
 
 
-async def make_bucket(client: "Client") -> None:
+async def make_bucket(client: Client) -> None:
     """Create the bucket, retrying while the gateway is dead or paused."""
     end = client.world.loop.time() + MAKE_SECONDS
     response = NO_RESPONSE
@@ -77,7 +77,7 @@ async def make_bucket(client: "Client") -> None:
     )
 
 
-async def make_versioned(client: "Client") -> None:
+async def make_versioned(client: Client) -> None:
     """Create the bucket that has versioning enabled."""
     await client.send("PUT", f"/{VERSIONED}")
     body = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
@@ -99,7 +99,7 @@ class Version:
     version_id: str = ""
 
 
-async def put_version(client: "Client") -> None:
+async def put_version(client: Client) -> None:
     """Write a new version of a random key."""
     body = client.body()
     key = client.key()
@@ -112,7 +112,7 @@ async def put_version(client: "Client") -> None:
         client.world.versions.append(version)
 
 
-async def get_version(client: "Client") -> None:
+async def get_version(client: Client) -> None:
     """Read a random acknowledged version, or check the order of its key's versions."""
     if not client.world.versions:
         return
@@ -130,7 +130,7 @@ async def get_version(client: "Client") -> None:
         )
 
 
-async def check_versions(client: "Client", key: str) -> None:
+async def check_versions(client: Client, key: str) -> None:
     """Check that all acknowledged versions of `key` are listed, and sequential writes in order."""
     known = [version for version in client.world.versions if version.key == key]
     response = await client.send("GET", f"/{VERSIONED}?versions&prefix={key}&max-keys=1000")
@@ -157,6 +157,6 @@ async def check_versions(client: "Client", key: str) -> None:
             )
 
 
-async def check_all_versions(world: "World", client: "Client") -> None:
+async def check_all_versions(world: World, client: Client) -> None:
     for key in world.keys:
         await check_versions(client, key)

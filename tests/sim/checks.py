@@ -45,7 +45,7 @@ UNSEEN = "?"
 Held = dict[bytes, dict[int, list[DriveId]]]
 
 
-async def used_blobs(world: "World") -> dict[bytes, BlobRef]:
+async def used_blobs(world: World) -> dict[bytes, BlobRef]:
     """Return every blob that the metadata refers to, reading etcd without the simulated network."""
     found: dict[bytes, BlobRef] = {}
     async for page in scan_blob_pages(world.etcd.store, world.observer.objects):
@@ -56,7 +56,7 @@ async def used_blobs(world: "World") -> dict[bytes, BlobRef]:
     return found
 
 
-def held_shards(world: "World") -> Held:
+def held_shards(world: World) -> Held:
     """Verify every shard on the running nodes. Return the drives of intact ones by blob and
     index.
     """
@@ -80,7 +80,7 @@ def all_entries(drive: object) -> list[tuple[bytes, bytes]]:
     return list(drive.index.list_after(b"", 1 << 20))  # type: ignore[attr-defined]
 
 
-async def unsettled_reason(world: "World") -> str | None:
+async def unsettled_reason(world: World) -> str | None:
     """Return why the cluster has not settled yet, or None if it has."""
     etcd = world.etcd.store
     for prefix, what in (
@@ -120,7 +120,7 @@ async def unsettled_reason(world: "World") -> str | None:
     return None
 
 
-async def _find_leftover_part(world: "World") -> str | None:
+async def _find_leftover_part(world: World) -> str | None:
     """Describe a part whose upload has ended, if there is one. Nothing would ever delete it."""
     etcd = world.etcd.store
     uploads = await etcd.range(Range(keys.UPLOADS, prefix_end(keys.UPLOADS)))
@@ -134,7 +134,7 @@ async def _find_leftover_part(world: "World") -> str | None:
     return None
 
 
-async def _find_reduced_width_object(world: "World") -> str | None:
+async def _find_reduced_width_object(world: World) -> str | None:
     """Describe a reduced-width object, if there is one.
 
     The re-encoding queue is empty at this point, so the object would never be restored.
@@ -184,7 +184,7 @@ def _missing_shard_reason(
     return None
 
 
-async def rebuild_mismatch(world: "World") -> str | None:
+async def rebuild_mismatch(world: World) -> str | None:
     """Rebuild the metadata from the drives. Describe how it differs from etcd, or return None."""
     etcd, rebuilt = world.etcd.store, MemoryMetastore(world.observer.clock)
     (cluster,) = await etcd.get_many([CLUSTER])
@@ -212,7 +212,7 @@ async def _snapshot_contents(metastore: MemoryMetastore) -> dict[bytes, bytes]:
     }
 
 
-def check_history(world: "World") -> None:
+def check_history(world: World) -> None:
     """Check that each key's history so far is linearizable. Raise InvariantViolation otherwise."""
     for key in world.history.keys:
         operations = _resolve_uncertain_writes(_without_pending(world.history.of_key(key)))
@@ -308,7 +308,7 @@ def _resolve_uncertain_writes(operations: list[KeyOperation]) -> list[KeyOperati
     ]
 
 
-async def final_reads(world: "World") -> None:
+async def final_reads(world: World) -> None:
     """Read and list every key through every gateway, and write once. Reads and the write must
     succeed.
     """

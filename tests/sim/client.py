@@ -144,7 +144,7 @@ class Connection:
 
 
 async def _serve(
-    gateway: SimGateway, http: HttpRequest, done: "asyncio.Future[Response]", pace: float
+    gateway: SimGateway, http: HttpRequest, done: asyncio.Future[Response], pace: float
 ) -> None:
     assert gateway.app is not None
     response, began = NO_RESPONSE, gateway.process.loop.time()

@@ -10,7 +10,6 @@ flushed or with all later writes. Any other index may come back missing or corru
 """
 
 import errno
-import itertools
 import os
 import random
 import re
@@ -36,8 +35,8 @@ class Inode:
     data: bytearray = field(default_factory=bytearray)
     stored: bytes = b""
     writes: list[tuple[int, bytes | None]] = field(default_factory=list)
-    names: dict[str, "Inode"] = field(default_factory=dict)
-    stored_names: dict[str, "Inode"] = field(default_factory=dict)
+    names: dict[str, Inode] = field(default_factory=dict)
+    stored_names: dict[str, Inode] = field(default_factory=dict)
     links: int = 1
     failed_ranges: list[tuple[int, int]] = field(default_factory=list)
     """Ranges (offset, length) whose flush failed. They stay in the cache but are never written
@@ -103,12 +102,12 @@ class SimFiles:
     """
 
     def __init__(self, root: Path, seed: int) -> None:
-        self._numbers = itertools.count(1)
+        self._numbers = iter(range(1, sys.maxsize))  # unlike itertools.count, it can be copied
         self._root = root
         self._random = random.Random(seed)
         self._top = Inode(next(self._numbers), is_directory=True)
         self._fds: dict[int, tuple[Inode, str]] = {}
-        self._next_fd = itertools.count(100)
+        self._next_fd = iter(range(100, sys.maxsize))
         self._index_images: dict[str, dict[str, bytes]] = {}
         """The durable contents of each index's files, by index path and file suffix."""
         self._logs_flushed: set[str] = set()

@@ -95,7 +95,7 @@ class ThreadOffload(InlineBlockingExecutor):
         self._threads: dict[_DiskThread, None] = {}
         process.on_death.append(self._unwind)
 
-    def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":
+    def __call__(self, work: Callable[[], T]) -> asyncio.Future[T]:
         rng = self._process.random
         name = work.__qualname__
         is_rebuild = "._rebuild." in name
@@ -115,7 +115,7 @@ class ThreadOffload(InlineBlockingExecutor):
         delay = seconds * self._process.random.random()
         asyncio.get_running_loop().call_later(delay, call, *args)
 
-    def _resume(self, thread: _DiskThread, ended: "asyncio.Future[Any]", seconds: float) -> None:
+    def _resume(self, thread: _DiskThread, ended: asyncio.Future[Any], seconds: float) -> None:
         thread.resume()
         if thread.ended:
             del self._threads[thread]
@@ -129,7 +129,7 @@ class ThreadOffload(InlineBlockingExecutor):
         self._threads.clear()
 
 
-def _deliver_result(thread: _DiskThread, ended: "asyncio.Future[Any]") -> None:
+def _deliver_result(thread: _DiskThread, ended: asyncio.Future[Any]) -> None:
     if ended.done():
         return
     if thread.error is not None:

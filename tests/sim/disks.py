@@ -69,7 +69,7 @@ class Disk(SimFiles):
                 inode.writes.clear()
         self.crash()
 
-    def snapshot(self) -> "Disk":
+    def snapshot(self) -> Disk:
         """Return a copy of the disk as it is now. Call `restore` on it before it is mounted."""
         taken = copy.deepcopy(self)
         taken._store_index(self.sqlite_path(f"/{self.name}/{INDEX_NAME}"))
@@ -247,7 +247,7 @@ class DelayedOffload(InlineBlockingExecutor):
     def __init__(self, process: Process) -> None:
         self._process = process
 
-    def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":
+    def __call__(self, work: Callable[[], T]) -> asyncio.Future[T]:
         rng = self._process.random
         is_rebuild = "._rebuild." in work.__qualname__
         if rng.random() < (0.4 if is_rebuild else 0.8):
@@ -262,7 +262,7 @@ class DelayedOffload(InlineBlockingExecutor):
         return ended
 
 
-def _end(ended: "asyncio.Future[T]", done: "asyncio.Future[T]") -> None:
+def _end[T](ended: asyncio.Future[T], done: asyncio.Future[T]) -> None:
     error = done.exception()
     if ended.done():
         return

@@ -34,7 +34,7 @@ SETTLE_SECONDS = 400.0
 class DriveFaults:
     """Injects drive faults. Only one drive at a time is destroyed, drained or replaced."""
 
-    def __init__(self, world: "World", nemesis: "Nemesis") -> None:
+    def __init__(self, world: World, nemesis: Nemesis) -> None:
         self._world = world
         self._nemesis = nemesis
         self._random = random.Random(f"drives {world.seed}")

@@ -10,7 +10,6 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
 
 from gateway.metadata import keys as names
 from placement.errors import LeaseNotFound, MetastoreUnavailable, OutcomeUnknown
@@ -31,7 +30,6 @@ from tests.sim.loop import Process
 from tests.sim.network import Network
 from tests.support.doubles.memory_metastore import MemoryMetastore
 
-T = TypeVar("T")
 Backup = tuple[int, list[KeyValue]]
 """A revision and the key-value pairs at that revision."""
 
@@ -152,7 +150,7 @@ class Etcd:
         self.membership.require_own_key = partial(check, True)
 
     @property
-    def stores(self) -> list["Etcd"]:
+    def stores(self) -> list[Etcd]:
         """This store, and the membership store if it is separate."""
         return list(dict.fromkeys((self, self.membership)))
 

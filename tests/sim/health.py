@@ -48,7 +48,7 @@ SIZE_BYTES = 20_000
 class HealthWatch:
     """Compares health claims with reality, and records a problem when a claim stays false."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._connection = Connection(world.process("health oracle"))
         self._canary: tuple[SimGateway, Canary] | None = None
@@ -199,7 +199,7 @@ async def _observe_database(clients: Clients) -> ObservedDatabase:
     return ObservedDatabase(holds_records=True)
 
 
-def _inspect_redundancy(world: "World") -> Evidence:
+def _inspect_redundancy(world: World) -> Evidence:
     """Find out from the drives which failures the blobs in use survive.
 
     A shard with a flipped bit counts until its node has noticed: nobody could know earlier.
@@ -233,7 +233,7 @@ def _inspect_redundancy(world: "World") -> Evidence:
     )
 
 
-def _are_drives_as_mapped(world: "World") -> bool:
+def _are_drives_as_mapped(world: World) -> bool:
     """Return whether every working drive is on the host that the cluster map names."""
     mapped = {one.drive_id: one.host for one in world.observer.topology.map.drives}
     return all(

@@ -61,7 +61,7 @@ def refs_in(key: bytes, value: bytes) -> Iterator[BlobRef]:
 class Ledger:
     """Tracks the shards that drives have acknowledged and the blobs that have been committed."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._held: dict[tuple[bytes, int], set[DriveId]] = {}
         self._ever: dict[bytes, dict[int, DriveId]] = {}
@@ -196,7 +196,7 @@ class WatchedNode(Node):
         self,
         shards: Sequence[PutShardRequest],
         payload: memoryview,
-        done: "Callable[[list[ShardOutcome]], None]",
+        done: Callable[[list[ShardOutcome]], None],
     ) -> None:
         def record_outcomes(outcomes: list[ShardOutcome]) -> None:
             for shard, outcome in zip(shards, outcomes, strict=True):

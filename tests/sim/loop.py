@@ -29,7 +29,7 @@ class Process(Clock):
     Each process has its own random stream, so that draws by other processes do not affect it.
     """
 
-    def __init__(self, world_seed: int, name: str, loop: "VirtualLoop") -> None:
+    def __init__(self, world_seed: int, name: str, loop: VirtualLoop) -> None:
         self.name = name
         self.loop = loop
         self.alive = True
@@ -44,7 +44,7 @@ class Process(Clock):
         self.context = contextvars.copy_context()
         self.context.run(_process.set, self)
 
-    def start(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run `work` as a task of this process."""
         return self.loop.create_task(work, context=self.context)
 
@@ -124,7 +124,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def __init__(self) -> None:
         super().__init__()
-        self.set_task_factory(_make_task)  # type: ignore[arg-type]
+        self.set_task_factory(_make_task)
         self.frozen: list[Any] = []
         self.steps = 0
         self._now = 0.0
@@ -134,7 +134,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def time(self) -> float:
         return self._now
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         return _NumberedFuture(loop=self)
 
     def call_soon(  # type: ignore[override]
@@ -248,7 +248,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def run_in_executor(  # type: ignore[override]
         self, executor: Executor | None, func: Callable[..., T], *args: Any
-    ) -> "asyncio.Future[T]":
+    ) -> asyncio.Future[T]:
         future = self.create_future()
         try:
             future.set_result(func(*args))
@@ -262,7 +262,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
 def _make_task(
     loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, Any], **kwargs: Any
-) -> "asyncio.Task[Any]":
+) -> asyncio.Task[Any]:
     task = _Task(coroutine, loop=loop, **kwargs)
     task._log_destroy_pending = False  # type: ignore[attr-defined]
     context = kwargs.get("context")
@@ -289,7 +289,7 @@ class InlineExecutor(Executor):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         pass
 
-    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> "Future[T]":
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         future: Future[T] = Future()
         try:
             future.set_result(fn(*args, **kwargs))

@@ -22,7 +22,7 @@ TRAP_TIMEOUT_SECONDS = 12.0
 class Nemesis:
     """Injects faults at random intervals, and limits how many drives are unavailable at once."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._random = random.Random(f"nemesis {world.seed}")
         self._down: set[str] = set()

@@ -242,7 +242,7 @@ class Link:
         payload: bytes,
         priority: int | None,
         is_job: bool,
-        pending: "asyncio.Future[Any]",
+        pending: asyncio.Future[Any],
     ) -> None:
         """Pass a request to its handler. This runs in the context of the server's process."""
         network, process = self._network, server.process
@@ -272,6 +272,6 @@ async def _run_handler(working: Awaitable[None], call: Call) -> None:
             call.fail(1, f"internal error: {error!r}")
 
 
-def _settle(pending: "asyncio.Future[Any]", result: object) -> None:
+def _settle(pending: asyncio.Future[Any], result: object) -> None:
     if not pending.done():
         pending.set_result(result)

@@ -27,7 +27,7 @@ LEASE_SECONDS = 14.0
 class HostOutages:
     """Faults that keep hosts offline for longer than the keeper's grace period."""
 
-    def __init__(self, world: "World", nemesis: "Nemesis", drives: "DriveFaults") -> None:
+    def __init__(self, world: World, nemesis: Nemesis, drives: DriveFaults) -> None:
         self._world = world
         self._nemesis = nemesis
         self._drives = drives

@@ -32,7 +32,7 @@ REMEMBERED_SECONDS = 120.0
 _UNCERTAIN_STATUSES = (0, 409, 503)
 
 
-async def make_limited(client: "Client") -> None:
+async def make_limited(client: Client) -> None:
     """Create the bucket that has a quota."""
     await client.send("PUT", f"/{LIMITED}")
     store = client.world.etcd.store
@@ -41,7 +41,7 @@ async def make_limited(client: "Client") -> None:
     await store.txn(Txn((), (Put(keys.bucket_quota_key(bucket_id), encode(quota)),)))
 
 
-async def put_limited(client: "Client") -> None:
+async def put_limited(client: Client) -> None:
     """Write or copy a random object into the bucket that has a quota."""
     if client.random.random() < 0.2:
         await copy_limited(client, client.random.choice(KEYS))
@@ -50,7 +50,7 @@ async def put_limited(client: "Client") -> None:
         await put_sized(client, client.random.choice(KEYS), size)
 
 
-async def put_sized(client: "Client", key: str, size_bytes: int) -> Response:
+async def put_sized(client: Client, key: str, size_bytes: int) -> Response:
     """Write `size_bytes` bytes to the bucket that has a quota, and check the usage bound."""
     body = client.random.randbytes(size_bytes)
     response = await client.send("PUT", f"/{LIMITED}/{key}", body)
@@ -58,7 +58,7 @@ async def put_sized(client: "Client", key: str, size_bytes: int) -> Response:
     return response
 
 
-async def copy_limited(client: "Client", key: str) -> None:
+async def copy_limited(client: Client, key: str) -> None:
     """Copy an object from the bucket without a quota. The copy counts with its full size."""
     source = f"/{client.bucket}/{client.key()}"
     headers = {"x-amz-copy-source": source}
@@ -67,7 +67,7 @@ async def copy_limited(client: "Client", key: str) -> None:
         await _record_write(client.world, response, max(client.sizes))
 
 
-async def end_limited(client: "Client") -> None:
+async def end_limited(client: Client) -> None:
     """Delete a random object from the bucket that has a quota."""
     response = await client.send("DELETE", f"/{LIMITED}/{client.random.choice(KEYS)}")
     if response.status not in (204, *_UNCERTAIN_STATUSES):
@@ -76,7 +76,7 @@ async def end_limited(client: "Client") -> None:
         )
 
 
-async def _record_write(world: "World", response: Response, size_bytes: int) -> None:
+async def _record_write(world: World, response: Response, size_bytes: int) -> None:
     if response.status in _UNCERTAIN_STATUSES:
         world.uncertain_quota_writes.append((world.loop.time(), size_bytes))
     elif response.status != 200 and response.code != "QuotaExceeded":
@@ -86,7 +86,7 @@ async def _record_write(world: "World", response: Response, size_bytes: int) -> 
     await check_quota(world)
 
 
-async def check_quota(world: "World", processes: int | None = None) -> None:
+async def check_quota(world: World, processes: int | None = None) -> None:
     """Check that the usage is at most one quota per process, plus writes with an unknown outcome.
 
     `processes` defaults to the number of gateways that ran recently.
@@ -105,7 +105,7 @@ async def check_quota(world: "World", processes: int | None = None) -> None:
         raise InvariantViolation(f"{held} under {quota}: {processes} processes account for {most}")
 
 
-async def held_by_limited(world: "World") -> UsageAmount:
+async def held_by_limited(world: World) -> UsageAmount:
     """Return the bucket's real usage, computed from its object records."""
     objects = keys.current_objects_prefix(await _bucket_id(world))
     found = await world.etcd.store.range(Range(objects, prefix_end(objects)))
@@ -115,7 +115,7 @@ async def held_by_limited(world: "World") -> UsageAmount:
     return held
 
 
-async def usage_mismatch(world: "World") -> str | None:
+async def usage_mismatch(world: World) -> str | None:
     """Describe how the published usage differs from the real usage, or return None if they
     match.
     """
@@ -129,7 +129,7 @@ async def usage_mismatch(world: "World") -> str | None:
     )
 
 
-async def check_limits(world: "World", client: "Client") -> None:
+async def check_limits(world: World, client: Client) -> None:
     """Check that, without faults, every gateway accepts exactly the writes that fit the quota."""
     await _wait_until_counted(world)
     held, everywhere = await held_by_limited(world), client.uses_gateway
@@ -149,13 +149,13 @@ async def check_limits(world: "World", client: "Client") -> None:
     client.uses_gateway = everywhere
 
 
-async def _wait_until_counted(world: "World") -> None:
+async def _wait_until_counted(world: World) -> None:
     """Wait until the published usage is correct and has reached every gateway."""
     await world.wait_until("the quota's usage is counted", lambda: usage_mismatch(world), 60.0)
     await asyncio.sleep(1.0)
 
 
-async def _existing_keys(world: "World") -> list[str]:
+async def _existing_keys(world: World) -> list[str]:
     objects = keys.current_objects_prefix(await _bucket_id(world))
     found = await world.etcd.store.range(Range(objects, prefix_end(objects), keys_only=True))
     return [kv.key[len(objects) : -len(keys.KEY_TERMINATOR)].decode() for kv in found.kvs]
@@ -169,7 +169,7 @@ async def _require_status(response: Response, status: int) -> None:
         )
 
 
-async def _bucket_id(world: "World") -> BucketId:
+async def _bucket_id(world: World) -> BucketId:
     (found,) = await world.etcd.store.get_many([keys.bucket(LIMITED)])
     if found is None:
         raise InvariantViolation("the bucket with a quota does not exist")

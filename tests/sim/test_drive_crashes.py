@@ -108,7 +108,7 @@ def is_needed(directory: Path, label: str) -> bool:
     for seed in [*FLUSH_SEEDS[first:], *FLUSH_SEEDS[:first]]:
         try:
             run_flush_seed(directory / f"sqlite{seed}", seed, label)
-        except (DataLoss, DriveRejected):
+        except DataLoss, DriveRejected:
             return True
     return False
 

@@ -41,7 +41,7 @@ class Upload:
         return f"/{self.bucket}/{self.key}?uploadId={self.upload_id}"
 
 
-async def begin(client: "Client", key: str) -> Upload | None:
+async def begin(client: Client, key: str) -> Upload | None:
     """Create an upload, or return None if the request fails."""
     began = client.world.loop.time()
     response = await client.send("POST", f"/{client.bucket}/{key}?uploads")
@@ -49,7 +49,7 @@ async def begin(client: "Client", key: str) -> Upload | None:
     return None if found is None else Upload(key, found[1].decode(), client.bucket, began)
 
 
-async def put_part(client: "Client", upload: Upload, number: int = 1) -> Response:
+async def put_part(client: Client, upload: Upload, number: int = 1) -> Response:
     """Upload a new body for one part."""
     body = client.body()
     etag = etag_of(body)
@@ -65,7 +65,7 @@ async def put_part(client: "Client", upload: Upload, number: int = 1) -> Respons
 
 
 async def complete(
-    client: "Client", upload: Upload, number: int, precondition: str = ""
+    client: Client, upload: Upload, number: int, precondition: str = ""
 ) -> tuple[Response, KeyOperation]:
     """Complete the upload with a single part. The caller records the returned operation's
     outcome.
@@ -81,7 +81,7 @@ async def complete(
 
 
 async def send_completion(
-    client: "Client", upload: Upload, number: int, precondition: str = ""
+    client: Client, upload: Upload, number: int, precondition: str = ""
 ) -> Response:
     """Send the completion request without recording it in the history."""
     part = f'<Part><PartNumber>{number}</PartNumber><ETag>"{upload.parts[number]}"</ETag></Part>'
@@ -93,7 +93,7 @@ async def send_completion(
     return response
 
 
-async def upload_alone(client: "Client") -> None:
+async def upload_alone(client: Client) -> None:
     """Run a whole upload: write parts, then abort or retry the completion, and perhaps repeat
     it.
     """
@@ -129,7 +129,7 @@ async def upload_alone(client: "Client") -> None:
             raise InvariantViolation(f"{operation}: the repeated completion returned {again.code}")
 
 
-async def _check_reopened(client: "Client", upload: Upload) -> None:
+async def _check_reopened(client: Client, upload: Upload) -> None:
     """Check that an upload accepts parts again after its completion was rejected."""
     rejections = 0
     for _ in range(TRIES):
@@ -142,7 +142,7 @@ async def _check_reopened(client: "Client", upload: Upload) -> None:
         await asyncio.sleep(client.random.uniform(0.2, 2.0))
 
 
-async def join_upload(client: "Client") -> None:
+async def join_upload(client: Client) -> None:
     """Perform one random step on an upload that several clients share."""
     shared = client.world.uploads
     if len(shared) < SHARED_MAX or client.random.random() < 0.1:
@@ -162,7 +162,7 @@ async def join_upload(client: "Client") -> None:
     await complete_shared(client, upload, number)
 
 
-async def complete_shared(client: "Client", upload: Upload, number: int = 1) -> None:
+async def complete_shared(client: Client, upload: Upload, number: int = 1) -> None:
     """Complete a shared upload with a single part, possibly racing with other clients."""
     shared = client.world.uploads
     if number not in upload.parts:

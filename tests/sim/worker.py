@@ -62,7 +62,7 @@ class Worker:
             connection.close()
 
 
-def _start() -> tuple["subprocess.Popen[bytes]", Connection]:
+def _start() -> tuple[subprocess.Popen[bytes], Connection]:
     ours, theirs = socket.socketpair()
     with theirs:
         process = subprocess.Popen(

@@ -30,7 +30,7 @@ class Client:
 
     bucket = BUCKET
 
-    def __init__(self, world: "World", process: Process) -> None:
+    def __init__(self, world: World, process: Process) -> None:
         self.world = world
         self.random = process.random
         self._connection = Connection(process)

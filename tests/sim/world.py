@@ -267,7 +267,7 @@ class World:
 
     # -- workload --------------------------------------------------------------------------------
 
-    async def work(self, check: "Callable[[World], None]") -> None:
+    async def work(self, check: Callable[[World], None]) -> None:
         """Run clients until there were enough requests and faults, and call `check`
         periodically.
         """

@@ -11,7 +11,7 @@ import time
 import urllib.request
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
@@ -30,7 +30,6 @@ from tests.support.aws_session import SESSION
 from tests.support.local_cluster import ClusterFailed, LocalCluster
 from tests.support.waiting import eventually
 
-T = TypeVar("T")
 BUCKET = "cluster-bucket"
 LARGE_SIZE_BYTES = 3 << 20
 """An object of this size has several stripes, and each of its shards is a file."""
@@ -79,7 +78,7 @@ class Clients:
         self.errors: list[str] = []
         self._threads = [threading.Thread(target=self._work, args=(i,)) for i in range(threads)]
 
-    def __enter__(self) -> "Clients":
+    def __enter__(self) -> Clients:
         for thread in self._threads:
             thread.start()
         return self
@@ -187,7 +186,9 @@ async def reopen_upgrade(clients: ClusterClients) -> None:
     )
 
 
-async def run_as_member(cluster: LocalCluster, work: Callable[[ClusterClients], Awaitable[T]]) -> T:
+async def run_as_member[T](
+    cluster: LocalCluster, work: Callable[[ClusterClients], Awaitable[T]]
+) -> T:
     """Run `work` as a cluster member that stores no shards."""
     settings = cluster_settings(cluster.etcd_urls, None, None, None, cluster.key_file)
     async with cluster_session(settings) as clients:

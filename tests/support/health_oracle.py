@@ -54,21 +54,21 @@ class HealthOracle:
     environment: dict[str, str]
 
     @classmethod
-    def of_store(cls, store: StoreProcess) -> "HealthOracle":
+    def of_store(cls, store: StoreProcess) -> HealthOracle:
         """Return the oracle of `ostraka serve`."""
         access_key, secret_key = store.credentials
         root = {"OSTRAKA_ROOT_ACCESS_KEY": access_key, "OSTRAKA_ROOT_SECRET_KEY": secret_key}
         return cls(store.endpoint, store.credentials, ("--url", store.admin_url), root)
 
     @classmethod
-    def of_cluster(cls, cluster: LocalCluster, gateway: int = 0) -> "HealthOracle":
+    def of_cluster(cls, cluster: LocalCluster, gateway: int = 0) -> HealthOracle:
         """Return the oracle of one gateway of a cluster."""
         environment = cluster._environment_of("admin") | cluster._root()
         options = ("--url", cluster.admin_urls[gateway])
         return cls(cluster.endpoints[gateway], cluster.credentials, options, environment)
 
     @classmethod
-    def of_machine(cls, machine: "Machine", credentials: Path) -> "HealthOracle":
+    def of_machine(cls, machine: Machine, credentials: Path) -> HealthOracle:
         """Return the oracle of one machine of `ostraka up`."""
         root = json.loads(credentials.read_text())
         endpoint = f"http://{machine.address}:{PORT}"

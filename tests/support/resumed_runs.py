@@ -50,7 +50,7 @@ def _record_name(config: pytest.Config) -> str:
     try:
         digest = hashlib.sha256(git("rev-parse", "HEAD^{tree}") + git("diff", "--binary", "HEAD"))
         untracked = git("ls-files", "-z", "--others", "--exclude-standard", "*.py").split(b"\0")
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         return ""
     for name in filter(None, untracked):
         digest.update(name + (root / os.fsdecode(name)).read_bytes())

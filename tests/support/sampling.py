@@ -3,12 +3,9 @@
 import os
 import random
 from collections.abc import Sequence
-from typing import TypeVar
-
-Case = TypeVar("Case")
 
 
-def sample_cases(cases: Sequence[Case], count: int) -> list[Case]:
+def sample_cases[Case](cases: Sequence[Case], count: int) -> list[Case]:
     """Return `count` of the cases in their original order, or all of them if ALL_CASES is set.
 
     CASES_SEED selects another sample. The choice depends on nothing else, because all workers of

@@ -67,6 +67,6 @@ def _is_stopped(pid: int) -> bool:
     threads = Path(f"/proc/{pid}/task")
     try:
         records = [(thread / "stat").read_text() for thread in threads.iterdir()]
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return not threads.exists()
     return all(record.rpartition(") ")[2][0] in "TZX" for record in records)

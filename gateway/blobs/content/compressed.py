@@ -33,13 +33,13 @@ class _ThreadContexts(threading.local):
     """The zstd contexts of one thread. They are costly to create, and cannot be shared."""
 
     @cached_property
-    def compressor(self) -> "ZstdCompressor":
+    def compressor(self) -> ZstdCompressor:
         import zstandard
 
         return zstandard.ZstdCompressor(level=LEVEL, write_checksum=True)
 
     @cached_property
-    def decompressor(self) -> "ZstdDecompressor":
+    def decompressor(self) -> ZstdDecompressor:
         import zstandard
 
         return zstandard.ZstdDecompressor()

@@ -485,7 +485,7 @@ class BlobStream:
         self._rest = rest
 
     @classmethod
-    def of(cls, data: bytes) -> "BlobStream":
+    def of(cls, data: bytes) -> BlobStream:
         return cls(len(data), (data,), _empty_stream())
 
     async def chunks(self) -> AsyncGenerator[Sequence[Buffer]]:

@@ -54,7 +54,7 @@ class RemoteSmallReader:
             by_node.setdefault(drive.node, []).append(read)
         try:
             responses = await self._fetch(by_node)
-        except (PeerUnavailable, TimeoutError):
+        except PeerUnavailable, TimeoutError:
             return None
         fragments = {}
         for index, data in responses.items():

@@ -137,7 +137,7 @@ class _ShardSearch:
         try:
             async with asyncio.timeout(NODE_TIMEOUT_SECONDS):
                 return await self._nodes[name].locate(blobs)
-        except (PeerUnavailable, TimeoutError):
+        except PeerUnavailable, TimeoutError:
             self._topology.health.record_unreachable(name)
             self._note_offline_drives()
             return ()

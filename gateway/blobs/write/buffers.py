@@ -160,7 +160,7 @@ class BatchLayout(msgspec.Struct, frozen=True):
     @classmethod
     def for_geometry(
         cls, geometry: StripeGeometry, m: int, buffer_size_bytes: int, region_size_bytes: int
-    ) -> "BatchLayout":
+    ) -> BatchLayout:
         """Return the layout with as many stripes per batch as fit, and at least one."""
         slot = geometry.k * geometry.fragment_size_bytes
         regions = 1 if geometry.k == 1 else geometry.k + m
@@ -186,7 +186,7 @@ class WriteBuffers:
     only.
     """
 
-    def __init__(self, scheme: Scheme, count: int, before: "WriteBuffers | None" = None) -> None:
+    def __init__(self, scheme: Scheme, count: int, before: WriteBuffers | None = None) -> None:
         """Size the buffers for `scheme` and its narrower forms, and no smaller than in `before`."""
         buffer, region = _buffer_sizes(scheme)
         if before is not None:
@@ -196,7 +196,7 @@ class WriteBuffers:
         self.buffers: BufferPool = BufferPool(buffer, count, late_max, RECEIVE_OFFSET_BYTES)
         self.regions: BufferPool = BufferPool(region, max(1, count * 3 // 4))
 
-    def with_own_receive_buffers(self) -> "WriteBuffers":
+    def with_own_receive_buffers(self) -> WriteBuffers:
         """Return pools for one body that waits for a rate limit, and must not keep others waiting.
 
         Admission control bounds the number of such bodies. A body that waits holds no region.

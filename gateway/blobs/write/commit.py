@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from gateway.blobs.errors import NotEnoughDrives, PlacementChanged, WriteQuorumMissed
 from gateway.blobs.store import ObjectStore
@@ -14,11 +13,8 @@ from placement.errors import OutcomeUnknown
 
 ATTEMPTS_MAX = 6
 
-R = TypeVar("R", bound=Record)
-T = TypeVar("T")
 
-
-async def commit_blob(
+async def commit_blob[R: Record, T](
     objects: ObjectStore,
     staged: StagedBlob,
     owner_key: bytes,

@@ -31,7 +31,7 @@ Message = tuple[list[PutShardRequest], list[Buffer]]
 async def store_small_blob_shards(
     staged: StagedBytes,
     envelope: Callable[[int], bytes],
-    batcher: "ShardBatcher",
+    batcher: ShardBatcher,
     topology: Topology,
 ) -> set[int]:
     """Store a small blob's shards and return the indices that are durable.

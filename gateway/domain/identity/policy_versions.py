@@ -50,9 +50,7 @@ class PolicyVersions:
     def find(self, number: int) -> PolicyVersion | None:
         return next((each for each in self.newest_first if each.number == number), None)
 
-    def with_new_version(
-        self, document: bytes, now_ms: int, *, as_default: bool
-    ) -> "PolicyVersions":
+    def with_new_version(self, document: bytes, now_ms: int, *, as_default: bool) -> PolicyVersions:
         """Return a copy with a new, next-numbered version. Raises IamError (LimitExceeded)."""
         if 1 + len(self.others) >= VERSIONS_MAX:
             raise IamError(
@@ -65,13 +63,13 @@ class PolicyVersions:
             return PolicyVersions(new, (*self.others, self.default), new.number)
         return replace(self, others=(*self.others, new), highest_number=new.number)
 
-    def with_default(self, chosen: PolicyVersion) -> "PolicyVersions":
+    def with_default(self, chosen: PolicyVersion) -> PolicyVersions:
         if chosen == self.default:
             return self
         left = tuple(each for each in self.others if each != chosen)
         return replace(self, default=chosen, others=(*left, self.default))
 
-    def without(self, version: PolicyVersion) -> "PolicyVersions":
+    def without(self, version: PolicyVersion) -> PolicyVersions:
         """Return a copy without `version`. Raises IamError if it is the default version."""
         if version == self.default:
             raise IamError(

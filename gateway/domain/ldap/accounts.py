@@ -73,7 +73,7 @@ class DirectoryUser(NamedTuple):
         digest = sha256((self.entry_id or comparable_dn(self.dn)).encode()).digest()
         return USER_ID_PREFIX + b32encode(digest[:20]).decode()
 
-    def in_directory(self, directory_id: str | None) -> "DirectoryUser":
+    def in_directory(self, directory_id: str | None) -> DirectoryUser:
         """Return the user, as unconfirmed if the entry was last found in another directory."""
         if self.state.has_entry and self.directory_id != directory_id:
             return self._replace(state=AccountState.UNCONFIRMED)

@@ -174,7 +174,7 @@ def _parse_condition(
     for value in values:
         try:
             matchers.append(rule.read(value, variables))
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise _invalid_value_error(operator, name, value) from None
     return Condition(
         operator,

@@ -207,7 +207,7 @@ def parse_document(text: bytes) -> dict[str, object]:
         )
     except MalformedPolicy:
         raise
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise MalformedPolicy("This policy contains invalid Json") from None
     assert isinstance(document, dict)
     _check_nesting_depth(document)

@@ -71,7 +71,7 @@ class Principals:
     ids: frozenset[str] = frozenset()
     """Unique ids of users and roles. A session's id is followed by its name."""
 
-    def with_unique_ids(self, ids: Mapping[str, str]) -> "Principals":
+    def with_unique_ids(self, ids: Mapping[str, str]) -> Principals:
         """Return a copy in which each ARN that `ids` maps is replaced by its unique id."""
         return replace(
             self,

@@ -35,7 +35,7 @@ class Glob:
 
     __slots__ = ("_first", "_last", "_middle", "_only")
 
-    def __init__(self, tokens: tuple["Token", ...]) -> None:
+    def __init__(self, tokens: tuple[Token, ...]) -> None:
         segments: list[list[Token]] = [[]]
         for token in tokens:
             if token is ANY_TEXT:

@@ -185,7 +185,7 @@ class Recorder:
         """Return whether a transaction's single-key conditions hold, so a retry can succeed."""
         on_keys = [each for each in compares if each.range_end is None]
         found = await self._metastore.get_many([each.key for each in on_keys])
-        return all(map(matches, on_keys, found))
+        return all(map(matches, on_keys, found, strict=True))
 
 
 def _find_replaced_records(

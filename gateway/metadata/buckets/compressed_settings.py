@@ -2,16 +2,15 @@
 
 import logging
 import zlib
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
-T = TypeVar("T")
 _log = logging.getLogger("ostraka.metadata")
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class CompressedSettingCodec(Generic[T]):
+class CompressedSettingCodec[T]:
     """Serializes one type of bucket setting.
 
     `description` names the setting in log messages. `size_bytes_max` limits its uncompressed size.
@@ -33,7 +32,7 @@ class CompressedSettingCodec(Generic[T]):
             settings: T = self._decode(
                 zlib.decompressobj().decompress(stored, self._size_bytes_max)
             )
-        except (zlib.error, msgspec.MsgspecError):
+        except zlib.error, msgspec.MsgspecError:
             _log.exception("cannot decode the %s of bucket %s", self._description, bucket)
             return None
         return settings

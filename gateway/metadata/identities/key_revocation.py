@@ -166,6 +166,9 @@ async def _revoke_batch(identities: Identities, batch: Sequence[TracedKey]) -> N
                 count=count_revocations(revocations) + 1, last_ms=identities.credentials.now_ms()
             )
             writes.append(Put(keys.key_revocations(traced.access_key), encode(record)))
-        txn = Txn(tuple(map(key_unchanged_since_read_condition, wanted, found)), tuple(writes))
+        txn = Txn(
+            tuple(map(key_unchanged_since_read_condition, wanted, found, strict=True)),
+            tuple(writes),
+        )
         if not writes or (await identities.transactions.run(txn)).succeeded:
             return

@@ -42,7 +42,7 @@ class LdapUserRecord(Record, frozen=True, kw_only=True):
     directory_id: str = ""
     checked_ms: int = 0  # a time at which the directory gave this state
 
-    def supersedes(self, other: "LdapUserRecord") -> bool:
+    def supersedes(self, other: LdapUserRecord) -> bool:
         """Return whether this state wins over another site's. Clocks differ, so a lost account always counts."""
         is_revival = self.state is AccountState.ACTIVE and other.state is not AccountState.ACTIVE
         return self.checked_ms > other.checked_ms and not is_revival

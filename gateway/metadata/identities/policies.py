@@ -45,7 +45,7 @@ def load_bucket_policy(
         if policy.is_from_minio:
             policy = apply_minio_bucket_rules(policy)
         return _bind_principals(policy, principals)
-    except (MalformedPolicy, ValueError):
+    except MalformedPolicy, ValueError:
         _log.exception("cannot decode the policy of bucket %s; all access to it is denied", bucket)
         return DENY_ALL
 
@@ -55,7 +55,7 @@ def load_identity_policy(stored: bytes) -> Policy:
     """Decode the policy of a user, group or role. An unreadable policy denies all access."""
     try:
         return read_policy(unpack_policy(stored), with_principals=False)
-    except (MalformedPolicy, ValueError):
+    except MalformedPolicy, ValueError:
         _log.exception("cannot decode an identity's policy; all its requests are denied")
         return DENY_ALL_IDENTITY_POLICY
 
@@ -65,7 +65,7 @@ def load_trust_policy(stored: bytes, principals: Sequence[PolicyPrincipal] = ())
     try:
         policy = read_policy(unpack_policy(stored), with_principals=True, with_resources=False)
         return _bind_principals(policy, principals)
-    except (MalformedPolicy, ValueError):
+    except MalformedPolicy, ValueError:
         _log.exception("cannot decode a role's trust policy; nobody can assume the role")
         return DENY_ALL
 

@@ -2,13 +2,10 @@
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TypeVar
 
 from gateway.metadata.records import PolicyPrincipal, Record, decode
 from placement.metastore.interface import KeyValue, Metastore
 from placement.metastore.pages import get_all
-
-R = TypeVar("R", bound=Record)
 
 
 class PolicyVersionRecord(Record, frozen=True, kw_only=True):
@@ -105,7 +102,7 @@ def count_revocations(found: KeyValue | None) -> int:
     return 0 if found is None else decode(RevocationsRecord, found.value).count
 
 
-async def read_records(
+async def read_records[R: Record](
     metastore: Metastore, kind: type[R], keys: Sequence[bytes]
 ) -> list[R | None]:
     """Read and decode any number of records, with None for each key that does not exist."""

@@ -103,7 +103,7 @@ class SessionTokens:
             sealed = b64decode(token.encode("ascii"), b"-_", validate=True)
             plain, retired_ms = self._credentials.open_token(sealed, _associated_data(access_key))
             session = decode(SessionRecord, plain)
-        except (SecretDecryptionFailed, RecordError, binascii.Error, ValueError):
+        except SecretDecryptionFailed, RecordError, binascii.Error, ValueError:
             return None
         if retired_ms is None:
             return session

@@ -251,7 +251,7 @@ class Commits:
                 if attempts.number or entry.record.versioning:
                     try:
                         entry, state = await self._read_for_write(entry, write)
-                    except (BlobGroupReclaimed, CommitPreconditionFailed):
+                    except BlobGroupReclaimed, CommitPreconditionFailed:
                         # No earlier attempt can succeed from here on, but one may have since the
                         # last check.
                         if guard.is_unknown and await self._was_committed(

@@ -126,7 +126,7 @@ class RestorePlanner:
         scope, cache = self._scope, self._metadata.buckets
         names = (scope.bucket, scope.destination)
         found = await self._metadata.metastore.get_many([keys.bucket(name) for name in names])
-        source, destination = map(cache.cache_entry, names, found)
+        source, destination = map(cache.cache_entry, names, found, strict=True)
         if source.bucket_id != scope.bucket_id:
             raise NoSuchBucket(scope.bucket)
         if destination.bucket_id != scope.destination_id:

@@ -1,7 +1,6 @@
 """Stores small collections of settings by name, such as event destinations and remote stores."""
 
 import logging
-from typing import Generic, TypeVar
 
 from gateway.metadata.records import Record, RecordError, decode, encode
 from gateway.metadata.transactions.retry import Transactions
@@ -26,10 +25,7 @@ class NamedRecord(Record, frozen=True, kw_only=True):
     name: str
 
 
-R = TypeVar("R", bound=NamedRecord)
-
-
-class NamedRecords(Generic[R]):
+class NamedRecords[R: NamedRecord]:
     """Base class for reading and writing the named records under one key prefix."""
 
     def __init__(

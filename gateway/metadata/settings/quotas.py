@@ -8,7 +8,7 @@ exceeds a quota. It cannot see what other processes have written since
 
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -30,8 +30,6 @@ from gateway.metadata.transactions.stored_blob import ShardsAndTxnSender
 from gateway.metadata.watched_cache import WatchedCache
 from placement.metastore.interface import Metastore, Txn
 from placement.runtime.clock import Clock, Randomness
-
-K = TypeVar("K")
 
 UNCOUNTED_WRITES_MAX: Final = 4096
 """Maximum number of writes tracked individually until the keeper includes them in the usage.
@@ -251,7 +249,7 @@ def usage_growth_of_object(
     return growth.minus(UsageAmount(ended.record.size_bytes, 1))
 
 
-def _update_quota(quotas: dict[K, QuotaRecord], key: K, value: bytes | None) -> None:
+def _update_quota[K](quotas: dict[K, QuotaRecord], key: K, value: bytes | None) -> None:
     if value is None:
         quotas.pop(key, None)
     else:

@@ -204,7 +204,7 @@ async def _read_entries(metastore: Metastore, journal: Journal, after: int) -> C
         for kv in page.kvs:
             try:
                 changed.update(msgspec.msgpack.decode(zlib.decompress(kv.value), type=list[bytes]))
-            except (zlib.error, msgspec.DecodeError):
+            except zlib.error, msgspec.DecodeError:
                 return None
             if len(changed) >= KEYS_PER_PAGE and kv.key == entry_key(revision_of_entry(kv.key)):
                 end, start = revision_of_entry(kv.key), None

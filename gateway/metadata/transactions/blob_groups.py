@@ -211,7 +211,7 @@ async def claim_queued(
     return [await _build_claim(metastore, one, now_ms) or _find_owner_damage(one) for one in states]
 
 
-def _find_owner_damage(state: "_GroupState") -> RecordError | None:
+def _find_owner_damage(state: _GroupState) -> RecordError | None:
     owner = state.owners.get(_owner_keys(state.owner_key)[-1])
     if owner is not None and not state.is_referenced:
         try:

@@ -60,7 +60,7 @@ class GarbageBacklog:
         while self._unpublished and self._unpublished[0][0] <= count.revision:
             self._own -= self._unpublished.popleft()[1]
 
-    def copy_from_published_count(self) -> "GarbageBacklog":
+    def copy_from_published_count(self) -> GarbageBacklog:
         """Return a separate backlog estimate that starts from the keeper's last garbage count."""
         backlog = GarbageBacklog(self._clock)
         backlog.publish(self._published)

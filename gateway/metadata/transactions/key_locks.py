@@ -22,7 +22,7 @@ class KeyLocks:
     def __init__(self) -> None:
         self._locks: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
 
-    def for_key(self, key: bytes) -> "KeyLock":
+    def for_key(self, key: bytes) -> KeyLock:
         """Return a context manager to put around all attempts of one write to `key`."""
         return KeyLock(self._locks, key)
 

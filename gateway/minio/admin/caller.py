@@ -45,7 +45,7 @@ class MinioCaller:
         *actions: str,
         is_own: bool = False,
         condition_keys: Mapping[str, Sequence[str]] | None = None,
-    ) -> "MinioCaller":
+    ) -> MinioCaller:
         """Return the caller for a request that any one of these MinIO admin actions permits.
 
         If the caller's MinIO policies allow one, every IAM action is allowed unless another policy

@@ -6,7 +6,7 @@ import zlib
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -32,8 +32,6 @@ _UNKNOWN_EXPIRY_MESSAGE: Final = (
 _EXTERNAL_CLAIMS: Final = frozenset({"ldapUser", "roleArn", "sub", "iss"})
 _NO_EXPIRY_DATE: Final = "0001-01-01"
 """The date of Go's zero time, which means no expiry, as the Unix epoch does."""
-
-T = TypeVar("T")
 
 
 class InvalidExport(Exception):
@@ -115,7 +113,7 @@ class MinioIdentities:
         names = {(each.kind, each.name) for each in unusable}
         return names | {(each.kind, each.name) for each in self.items}
 
-    def differences(self, other: "MinioIdentities") -> list[tuple[str, str]]:
+    def differences(self, other: MinioIdentities) -> list[tuple[str, str]]:
         """Return the kind and name of every identity that is not the same in both exports."""
         ours, theirs = (
             {
@@ -222,7 +220,7 @@ def parse_export(
     return result
 
 
-def _read_export_file(files: zipfile.ZipFile, name: str, model: type[T]) -> T:
+def _read_export_file[T](files: zipfile.ZipFile, name: str, model: type[T]) -> T:
     path = f"iam-assets/{name}.json"
     if path not in files.namelist():
         raise InvalidExport(

@@ -33,7 +33,7 @@ class MinioAdminRequest:
         """Parse the body as a JSON object. Raises InvalidInput."""
         try:
             parsed = json.loads(self.body)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             parsed = None
         if not isinstance(parsed, dict):
             raise invalid_input("The request body must be a JSON object.")

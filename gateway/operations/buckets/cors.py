@@ -144,7 +144,7 @@ async def cors_response_headers(
         entry = await context.metadata.buckets.get_cached_or_read(bucket) if bucket else None
     except NoSuchBucket:
         entry = None
-    except (MetadataError, PlacementError):
+    except MetadataError, PlacementError:
         return []
     if not (rules := _rules_in_effect(context, entry, headers["origin"])):
         return []

@@ -147,7 +147,7 @@ class EventStream:
                     self._is_visible_by_bucket.clear()
                     if not await self._is_still_authorized():
                         return
-        except (PlacementError, MetadataError, TooManyChangeStreams, StopAsyncIteration):
+        except PlacementError, MetadataError, TooManyChangeStreams, StopAsyncIteration:
             return
         finally:
             if waiting is not None:

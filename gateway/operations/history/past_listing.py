@@ -97,5 +97,5 @@ def _decrypt_marker(credentials: CredentialFactory, sealed: bytes, scope: bytes)
     """Decrypt the object key in a pagination marker. Return None if the marker is a plain key."""
     try:
         return credentials.open(urlsafe_b64decode(sealed), scope)
-    except (ValueError, SecretDecryptionFailed):
+    except ValueError, SecretDecryptionFailed:
         return None

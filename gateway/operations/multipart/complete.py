@@ -407,7 +407,7 @@ async def _commit_or_reopen_upload(
         return None
     except NoSuchBucket:
         raise
-    except (MetadataError, ObjectsError):
+    except MetadataError, ObjectsError:
         await upload_commits.reopen_upload(context.metadata, upload)
         raise
 

@@ -157,7 +157,7 @@ def _decode_source(text: str, whole: str) -> str:
     try:
         # Headers are decoded as latin-1, so first recover any unescaped UTF-8.
         return decode_escapes(text.encode("latin-1"))
-    except (S3Error, UnicodeError):
+    except S3Error, UnicodeError:
         raise invalid_argument(COPY_SOURCE_HEADER, whole, "Invalid copy source encoding") from None
 
 

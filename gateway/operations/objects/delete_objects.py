@@ -420,7 +420,7 @@ def _encode_delete_objects(
                 )
             parts.append(f"<Deleted><Key>{key}</Key>{version}{marker}</Deleted>")
     response = xml_response("DeleteResult", parts)
-    response.deletes = list(map(_access_log_record, document.objects, outcomes))
+    response.deletes = list(map(_access_log_record, document.objects, outcomes, strict=True))
     return response
 
 

@@ -84,7 +84,7 @@ async def _check(
         try:
             parts = await objects.check_blobs(await body_blobs(record, objects))
             state = worst_data_state(parts.values())
-        except (BlobUnavailable, RecordError):
+        except BlobUnavailable, RecordError:
             state = DataState.UNKNOWN
         except BlobDamaged:
             state = DataState.LOST

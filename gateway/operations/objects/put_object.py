@@ -81,7 +81,7 @@ async def put_object(context: Context, put: PutObjectInput) -> S3Response:
             result = await _write_object(context, put, entry, None, presumed=presumed)
         except NewKeyPredictionFailed:
             context.metadata.new_key_prediction.record_write(entry.bucket_id, new=False)
-        except (S3Error, MetadataError, EncryptionError, KeyServiceError):
+        except S3Error, MetadataError, EncryptionError, KeyServiceError:
             pass  # the cached bucket may be stale, so retry with a fresh read
         else:
             context.metadata.new_key_prediction.record_write(entry.bucket_id, new=True)
@@ -115,7 +115,7 @@ def _is_optimistic_write_valid(
 def _is_allowed(put: PutObjectInput, entry: BucketEntry, current: ObjectEntry | None) -> bool:
     try:
         check_object_access(entry, current, put.principal)
-    except (S3Error, MetadataError):
+    except S3Error, MetadataError:
         return False
     return True
 

@@ -67,7 +67,7 @@ def parse_acl(text: bytes) -> AclDocument:
     return AclDocument(owner, tuple(grants))
 
 
-def _parse_grant(node: "etree._Element") -> RequestedGrant:
+def _parse_grant(node: etree._Element) -> RequestedGrant:
     children = {name_of(part): part for part in node}
     if name_of(node) != "Grant" or set(children) != {"Grantee", "Permission"}:
         raise S3Error(ErrorCode.MALFORMED_ACL)

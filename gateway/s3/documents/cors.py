@@ -38,7 +38,7 @@ def parse_cors(text: bytes) -> tuple[CorsFields, ...]:
     return tuple(_parse_rule(node) for node in nodes)
 
 
-def _parse_rule(node: "etree._Element") -> CorsFields:
+def _parse_rule(node: etree._Element) -> CorsFields:
     lists: dict[str, list[str]] = {name: [] for name in _REPEATABLE_ELEMENTS}
     singles: dict[str, str] = {}
     for child in node:

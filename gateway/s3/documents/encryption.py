@@ -68,7 +68,7 @@ def parse_encryption(text: bytes) -> EncryptionRuleDocument:
     return rule
 
 
-def _parse_default_encryption(parent: "etree._Element") -> tuple[str, str]:
+def _parse_default_encryption(parent: etree._Element) -> tuple[str, str]:
     texts = child_texts_by_name(parent, ("SSEAlgorithm", "KMSMasterKeyID"))
     algorithm = texts.get("SSEAlgorithm", "").strip()
     if not algorithm:
@@ -76,7 +76,7 @@ def _parse_default_encryption(parent: "etree._Element") -> tuple[str, str]:
     return algorithm, texts.get("KMSMasterKeyID", "").strip()
 
 
-def _parse_blocked_types(parent: "etree._Element") -> tuple[str, ...]:
+def _parse_blocked_types(parent: etree._Element) -> tuple[str, ...]:
     if any(name_of(child) != "EncryptionType" for child in parent):
         raise malformed_xml(f"{_BLOCKED_TYPES_ELEMENT} may contain only EncryptionType elements")
     types = {text_of(child).strip() for child in parent}

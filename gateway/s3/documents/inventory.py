@@ -92,7 +92,7 @@ def _check_text_size(text: str, size_bytes_max: int) -> str:
     return text
 
 
-def _parse_optional_fields(node: "etree._Element", known: frozenset[str]) -> tuple[str, ...]:
+def _parse_optional_fields(node: etree._Element, known: frozenset[str]) -> tuple[str, ...]:
     names = []
     for child in node:
         if name_of(child) != "Field" or text_of(child).strip() not in known:
@@ -101,7 +101,7 @@ def _parse_optional_fields(node: "etree._Element", known: frozenset[str]) -> tup
     return tuple(dict.fromkeys(names))
 
 
-def _parse_destination(node: "etree._Element") -> InventoryFields:
+def _parse_destination(node: etree._Element) -> InventoryFields:
     inside = children_of(node, ("S3BucketDestination",))
     if not inside:
         raise malformed_xml("a Destination must contain an S3BucketDestination")
@@ -127,7 +127,7 @@ def _parse_destination(node: "etree._Element") -> InventoryFields:
     return {"bucket": bucket[1], "prefix": prefix, "account": account, **encryption}
 
 
-def _parse_encryption(node: "etree._Element") -> InventoryFields:
+def _parse_encryption(node: etree._Element) -> InventoryFields:
     forms = children_of(node, ("SSE-S3", "SSE-KMS"))
     if len(forms) != 1:
         raise malformed_xml("Encryption must be SSE-S3 or SSE-KMS")

@@ -59,14 +59,14 @@ A missing ID is "". Transitions are tuples of nested keyword arguments.
 """
 
 
-def _parse_integer(node: "etree._Element") -> int:
+def _parse_integer(node: etree._Element) -> int:
     text = text_of(node).strip()
     if _INTEGER.fullmatch(text) is None:
         raise malformed_xml(f"{name_of(node)} must be an integer")
     return int(text)
 
 
-def _parse_days(node: "etree._Element", action: str, *, minimum: int = 1) -> int:
+def _parse_days(node: etree._Element, action: str, *, minimum: int = 1) -> int:
     days = _parse_integer(node)
     if not minimum <= days <= _DAYS_MAX:
         kind = "positive" if minimum else "nonnegative"
@@ -93,7 +93,7 @@ def malformed_lifecycle(reason: str) -> S3Error:
     return S3Error(code, f"{code.message}: {reason}", details={"Reason": reason})
 
 
-def _parse_rules(root: "etree._Element", dialect: Dialect) -> list[LifecycleFields]:
+def _parse_rules(root: etree._Element, dialect: Dialect) -> list[LifecycleFields]:
     # MinIO's exports include the time of the last change.
     nodes = [node for node in root if name_of(node) != "ExpiryUpdatedAt"]
     if not 1 <= len(nodes) <= RULES_MAX or any(name_of(node) != "Rule" for node in nodes):
@@ -105,7 +105,7 @@ def _parse_rules(root: "etree._Element", dialect: Dialect) -> list[LifecycleFiel
     return rules
 
 
-def _parse_rule(node: "etree._Element", dialect: Dialect) -> LifecycleFields:
+def _parse_rule(node: etree._Element, dialect: Dialect) -> LifecycleFields:
     parts, transitions = _split_rule(node)
     if "Status" not in parts or text_of(parts["Status"]) not in ("Enabled", "Disabled"):
         raise malformed_xml("Status must be Enabled or Disabled")
@@ -137,7 +137,7 @@ def _parse_rule(node: "etree._Element", dialect: Dialect) -> LifecycleFields:
     return rule
 
 
-def _split_rule(node: "etree._Element") -> tuple[dict[str, "etree._Element"], LifecycleFields]:
+def _split_rule(node: etree._Element) -> tuple[dict[str, etree._Element], LifecycleFields]:
     """Return a rule's non-repeating elements by name, and its parsed transitions by field name."""
     once: dict[str, etree._Element] = {}
     fields: dict[str, list[LifecycleFields]] = {}
@@ -163,7 +163,7 @@ def _split_rule(node: "etree._Element") -> tuple[dict[str, "etree._Element"], Li
     return once, {field: tuple(transitions) for field, transitions in fields.items()}
 
 
-def _parse_transition(node: "etree._Element") -> LifecycleFields:
+def _parse_transition(node: etree._Element) -> LifecycleFields:
     parts = children_of(node, frozenset({"Days", "Date", "StorageClass"}))
     if "StorageClass" not in parts or len(parts) != 2:
         raise malformed_xml(
@@ -175,7 +175,7 @@ def _parse_transition(node: "etree._Element") -> LifecycleFields:
     return {**transition, "days": _parse_days(parts["Days"], "Transition", minimum=0)}
 
 
-def _parse_noncurrent_transition(node: "etree._Element") -> LifecycleFields:
+def _parse_noncurrent_transition(node: etree._Element) -> LifecycleFields:
     action = "NoncurrentVersionTransition"
     parts = children_of(
         node, frozenset({"NoncurrentDays", "NewerNoncurrentVersions", "StorageClass"})
@@ -193,7 +193,7 @@ def _parse_noncurrent_transition(node: "etree._Element") -> LifecycleFields:
     return transition
 
 
-def _parse_storage_class(node: "etree._Element") -> str:
+def _parse_storage_class(node: etree._Element) -> str:
     name = text_of(node).strip()
     if not name or name == "STANDARD":
         raise malformed_xml("StorageClass must name a storage class other than STANDARD")
@@ -224,7 +224,7 @@ def _reject_invalid_combinations(rule: LifecycleFields) -> None:
             raise invalid_request(f"{action} cannot be specified with Object Size.")
 
 
-def _parse_conditions(nodes: list["etree._Element"]) -> LifecycleFields:
+def _parse_conditions(nodes: list[etree._Element]) -> LifecycleFields:
     fields: LifecycleFields = {}
     tags: list[tuple[str, str]] = []
     for node in nodes:
@@ -249,7 +249,7 @@ def _parse_conditions(nodes: list["etree._Element"]) -> LifecycleFields:
     return {**fields, "tags": tuple(tags)}
 
 
-def _parse_condition(name: str, node: "etree._Element") -> tuple[str, str | int]:
+def _parse_condition(name: str, node: etree._Element) -> tuple[str, str | int]:
     if name == "Prefix":
         return "prefix", text_of(node)
     if name not in _FILTER_ELEMENTS:
@@ -260,7 +260,7 @@ def _parse_condition(name: str, node: "etree._Element") -> tuple[str, str | int]
     return ("size_above_bytes" if name == "ObjectSizeGreaterThan" else "size_below_bytes"), size
 
 
-def _parse_expiration(node: "etree._Element") -> LifecycleFields:
+def _parse_expiration(node: etree._Element) -> LifecycleFields:
     parts = children_of(
         node, frozenset({"Days", "Date", "ExpiredObjectDeleteMarker", _EXPIRE_ALL_VERSIONS_ELEMENT})
     )
@@ -302,7 +302,7 @@ def _parse_midnight_ms(text: str) -> int:
     return int(seconds) * 1000
 
 
-def _parse_noncurrent_expiration(node: "etree._Element") -> LifecycleFields:
+def _parse_noncurrent_expiration(node: etree._Element) -> LifecycleFields:
     parts = children_of(node, frozenset({"NoncurrentDays", "NewerNoncurrentVersions"}))
     action = "NoncurrentVersionExpiration"
     if not parts:
@@ -314,7 +314,7 @@ def _parse_noncurrent_expiration(node: "etree._Element") -> LifecycleFields:
     return fields
 
 
-def _parse_newer_versions(node: "etree._Element") -> int:
+def _parse_newer_versions(node: etree._Element) -> int:
     newer_versions = _parse_integer(node)
     if not 0 < newer_versions <= NEWER_VERSIONS_MAX:
         raise invalid_value(
@@ -323,7 +323,7 @@ def _parse_newer_versions(node: "etree._Element") -> int:
     return newer_versions
 
 
-def _parse_required_days(action: "etree._Element", name: str) -> int:
+def _parse_required_days(action: etree._Element, name: str) -> int:
     """Parse an action whose only child, `name`, is a number of days."""
     parts = children_of(action, (name,))
     if not parts:

@@ -57,7 +57,7 @@ def parse_notifications(text: bytes) -> list[NotificationFields]:
     return rules
 
 
-def _parse_rule(node: "etree._Element", kind: str) -> NotificationFields:
+def _parse_rule(node: etree._Element, kind: str) -> NotificationFields:
     events = [text_of(child).strip() for child in node if name_of(child) == "Event"]
     parts = {name_of(child): child for child in node if name_of(child) != "Event"}
     if len(parts) + len(events) != len(node) or not parts.keys() <= {"Id", "Filter", kind}:
@@ -74,7 +74,7 @@ def _parse_rule(node: "etree._Element", kind: str) -> NotificationFields:
     return {**fields, "events": tuple(dict.fromkeys(events)), **filters}
 
 
-def _parse_filters(node: "etree._Element") -> dict[str, str]:
+def _parse_filters(node: etree._Element) -> dict[str, str]:
     fields: dict[str, str] = {}
     for rule in children_of(node, {"S3Key"}).get("S3Key", ()):
         if name_of(rule) != "FilterRule":

@@ -84,7 +84,7 @@ def parse_replication(text: bytes) -> tuple[str, list[ReplicationFields]]:
     return roles[0], rules
 
 
-def _parse_rule(node: "etree._Element") -> ReplicationFields:
+def _parse_rule(node: etree._Element) -> ReplicationFields:
     if name_of(node) != "Rule":
         raise malformed_xml("a ReplicationConfiguration may contain only a Role and rules")
     parts = children_of(node, _RULE_ELEMENTS)
@@ -113,14 +113,14 @@ def _parse_rule(node: "etree._Element") -> ReplicationFields:
     }
 
 
-def _is_enabled(node: "etree._Element") -> bool:
+def _is_enabled(node: etree._Element) -> bool:
     text = text_of(node).strip()
     if text not in ("Enabled", "Disabled"):
         raise malformed_xml("Status must be Enabled or Disabled")
     return text == "Enabled"
 
 
-def _parse_v2_elements(parts: dict[str, "etree._Element"], *, tagged: bool) -> ReplicationFields:
+def _parse_v2_elements(parts: dict[str, etree._Element], *, tagged: bool) -> ReplicationFields:
     """Parse the elements that a V2 rule (with a Filter) requires and a V1 rule forbids."""
     is_v2 = "Filter" in parts
     for name in ("Priority", "DeleteMarkerReplication"):
@@ -145,7 +145,7 @@ def _parse_v2_elements(parts: dict[str, "etree._Element"], *, tagged: bool) -> R
     return {"priority": int(priority), "replicates_markers": replicates_markers}
 
 
-def _parse_conditions(nodes: list["etree._Element"]) -> ReplicationFields:
+def _parse_conditions(nodes: list[etree._Element]) -> ReplicationFields:
     prefixes = [text_of(node) for node in nodes if name_of(node) == "Prefix"]
     tags = [child_texts_by_name(node, ("Key", "Value")) for node in nodes if name_of(node) == "Tag"]
     if len(prefixes) > 1 or len(prefixes) + len(tags) != len(nodes):
@@ -164,7 +164,7 @@ def _parse_conditions(nodes: list["etree._Element"]) -> ReplicationFields:
     return {"prefix": prefix, "tags": tuple((tag["Key"], tag["Value"]) for tag in tags)}
 
 
-def _parse_destination(node: "etree._Element") -> ReplicationFields:
+def _parse_destination(node: etree._Element) -> ReplicationFields:
     parts = children_of(node, _DESTINATION_ELEMENTS)
     if "Bucket" not in parts:
         raise malformed_xml("a Destination must contain a Bucket")
@@ -180,7 +180,7 @@ def _parse_destination(node: "etree._Element") -> ReplicationFields:
     }
 
 
-def _parse_account_or_class(node: "etree._Element") -> str:
+def _parse_account_or_class(node: etree._Element) -> str:
     text = text_of(node).strip()
     if _ACCOUNT_OR_CLASS_PATTERN.fullmatch(text) is None:
         raise malformed_xml(
@@ -193,7 +193,7 @@ def _not_implemented(name: str) -> S3Error:
     return S3Error(ErrorCode.NOT_IMPLEMENTED, f"Replication with {name} is not implemented.")
 
 
-def _parse_setting_status(parts: dict[str, "etree._Element"], name: str) -> bool | None:
+def _parse_setting_status(parts: dict[str, etree._Element], name: str) -> bool | None:
     """Return whether a setting that contains only a Status is enabled, or None if it is absent."""
     if name not in parts:
         return None
@@ -203,7 +203,7 @@ def _parse_setting_status(parts: dict[str, "etree._Element"], name: str) -> bool
     return _is_enabled(children["Status"])
 
 
-def _parse_disabled_settings(parts: dict[str, "etree._Element"]) -> tuple[str, ...]:
+def _parse_disabled_settings(parts: dict[str, etree._Element]) -> tuple[str, ...]:
     """Return the names of the unsupported settings that a rule mentions but disables.
 
     Raises NotImplemented if one of the settings is enabled.

@@ -227,7 +227,7 @@ def parse_tag_resource(text: bytes) -> tuple[tuple[str, str], ...]:
     return _parse_tags(children[0])
 
 
-def _parse_tags(parent: "etree._Element") -> tuple[tuple[str, str], ...]:
+def _parse_tags(parent: etree._Element) -> tuple[tuple[str, str], ...]:
     tags: list[tuple[str, str]] = []
     for child in parent:
         if name_of(child) != "Tag":

@@ -73,7 +73,7 @@ def parse_website(text: bytes) -> WebsiteFields:
     return website
 
 
-def _parse_rule(node: "etree._Element") -> WebsiteFields:
+def _parse_rule(node: etree._Element) -> WebsiteFields:
     parts = children_of(node, {"Condition", "Redirect"})
     if "Redirect" not in parts:
         raise malformed_xml("a RoutingRule must contain a Redirect")
@@ -143,7 +143,7 @@ def _parse_status(text: str, codes: _StatusCodes) -> int:
     return int(text)
 
 
-def _parse_size_limited_children(node: "etree._Element", known: set[str]) -> dict[str, str]:
+def _parse_size_limited_children(node: etree._Element, known: set[str]) -> dict[str, str]:
     texts = child_texts_by_name(node, known)
     for name, text in texts.items():
         if len(text) > _TEXT_LENGTH_MAX:

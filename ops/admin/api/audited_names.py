@@ -48,7 +48,7 @@ def format_audited_entities(body: bytes) -> str:
     """Return the entities that a JSON request body names, as `field=value` pairs."""
     try:
         document: Any = json.loads(body) if body else {}
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
     if not isinstance(document, dict):
         return ""

@@ -38,7 +38,7 @@ class RootKeyCache:
         try:
             async with asyncio.timeout(_LOOKUP_TIMEOUT_SECONDS):
                 return await self._clients.metadata.identity(access_key)
-        except (MetastoreUnavailable, TimeoutError):
+        except MetastoreUnavailable, TimeoutError:
             return remembered
 
     async def _refresh_periodically(self) -> None:

@@ -81,7 +81,7 @@ class ClusterDeployment:
             try:
                 async with asyncio.timeout(READY_TIMEOUT_SECONDS):
                     await self._clients.metastore.range(Range(CLUSTER, keys_only=True))
-            except (MetastoreUnavailable, TimeoutError):
+            except MetastoreUnavailable, TimeoutError:
                 return "etcd does not respond: check that a majority of its members is running"
         elif reason := await self._database.why_unready():
             return reason
@@ -167,7 +167,7 @@ class ClusterDeployment:
             try:
                 async with asyncio.timeout(READY_TIMEOUT_SECONDS):
                     stats, reports = await asyncio.gather(node.stats(), node.reports())
-            except (PeerUnavailable, TimeoutError):
+            except PeerUnavailable, TimeoutError:
                 return []
             named = [msgspec.structs.replace(one, path=f"{name}:{one.path}") for one in reports]
             return drive_counts(named, stats, self._grown)
@@ -181,7 +181,7 @@ class ClusterDeployment:
         try:
             async with asyncio.timeout(READY_TIMEOUT_SECONDS):
                 return str((await store.status()).version)
-        except (MetastoreUnavailable, TimeoutError):
+        except MetastoreUnavailable, TimeoutError:
             return ""
 
     async def regions(self) -> dict[str, str]:

@@ -16,7 +16,7 @@ async def why_store_is_unready(clients: Clients) -> str:
         async with asyncio.timeout(READY_TIMEOUT_SECONDS):
             reports = await clients.node.reports()
             await clients.metastore.compact(0)
-    except (PeerUnavailable, MetastoreUnavailable, TimeoutError):
+    except PeerUnavailable, MetastoreUnavailable, TimeoutError:
         return "the storage process does not respond and is being restarted: see its log"
     reached = sum(report.condition not in LOST for report in reports)
     return why_drives_are_unready(reached, len(reports), clients.topology.map.scheme.m)

@@ -77,7 +77,7 @@ class ServeDeployment:
                 drive.state is DriveState.DRAINING for drive in self._clients.topology.map.drives
             )
             is_copied = not is_draining or await self.drives.snapshot_has_current_map()
-        except (PeerUnavailable, MetastoreUnavailable):
+        except PeerUnavailable, MetastoreUnavailable:
             metadata = LocalMetadata(directory=directory, responds=False)
             return DeploymentObservation(
                 HealthInputs(metadata=metadata), self._job_statuses(), None

@@ -37,7 +37,7 @@ class Burst:
     def losses(self) -> int:
         return self.overwritten + self.deleted + self.deleted_versions
 
-    def add(self, other: "Burst") -> None:
+    def add(self, other: Burst) -> None:
         self.first_us = min(self.first_us, other.first_us)
         self.last_us = max(self.last_us, other.last_us)
         self.created += other.created

@@ -117,7 +117,12 @@ class DeletedBucketService:
             kept = [entry for entry in found if entry.history_settings]
             wanted = [history_keys.head_key(entry.bucket_id) for entry in kept]
             views = tuple(
-                map(_bucket_view, kept, await metastore.get_many(wanted) if wanted else ())
+                map(
+                    _bucket_view,
+                    kept,
+                    await metastore.get_many(wanted) if wanted else (),
+                    strict=True,
+                )
             )
         following = found[-1].name if page.more else None
         return DeletedBucketPage(views, following, self._clock.now_ns() // 1000)

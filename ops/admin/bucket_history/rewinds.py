@@ -331,7 +331,7 @@ def _check_request(bucket: str, request: RewindRequest) -> None:
 def _parse_position(text: str) -> RewindPosition:
     try:
         position = decode(RewindPosition, base64.urlsafe_b64decode(text))
-    except (RecordError, ValueError):
+    except RecordError, ValueError:
         raise invalid_cursor() from None
     if not 0 <= position.number < _CHANGE_NUMBER_MAX:
         raise invalid_cursor()

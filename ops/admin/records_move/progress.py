@@ -43,7 +43,7 @@ async def read_progress(membership: Metastore) -> MoveProgress:
     (stored,) = await membership.get_many([_PROGRESS_KEY])
     try:
         published = msgspec.json.decode(stored.value if stored else b"", type=_PublishedProgress)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         published = None
     is_current = published is not None and published.move_id == record.move_id
     progress = published.progress if published and is_current else MoveProgress(step="requested")

@@ -146,7 +146,7 @@ def _parse_token(token: str) -> tuple[str, bytes]:
     try:
         packed = base64.urlsafe_b64decode(token.strip().removeprefix(_TOKEN_PREFIX) + "==")
         address, secret = msgspec.msgpack.decode(packed, type=tuple[str, bytes])
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         message = "The token is not valid. Copy all of it from `ostraka admin site invite`."
         raise invalid_input(message, "invalid_site_token") from None
     return normalize_store_url(address), secret

@@ -5,7 +5,7 @@ import contextlib
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.backend.cluster import ClusterDeployment
@@ -34,8 +34,6 @@ _QUORUM_TIMEOUT_SECONDS: Final = 5.0
 """How long to wait for a read from etcd. This is long enough to elect a new leader."""
 _RETRY_SECONDS: Final = 0.5
 
-T = TypeVar("T")
-
 
 def local_cluster(url: str, directory: Path | None) -> ClusterSettings | None:
     """Return this machine's cluster, or None if the command names a URL or a `serve` store."""
@@ -58,7 +56,9 @@ def read_status(settings: ClusterSettings) -> StatusResponse:
     return run(work())
 
 
-def run_with_backend(settings: ClusterSettings, work: Callable[[AdminBackend], Awaitable[T]]) -> T:
+def run_with_backend[T](
+    settings: ClusterSettings, work: Callable[[AdminBackend], Awaitable[T]]
+) -> T:
     """Call a cluster's admin backend in this process. Raises OperationFailed."""
 
     async def connected() -> T:

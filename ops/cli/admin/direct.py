@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from ops.cli.cluster_options import ClusterOptions
 from ops.config.errors import ConfigError
@@ -11,10 +11,8 @@ from ops.store.clients import Clients
 from ops.store.session import cluster_session
 from placement.errors import PlacementError
 
-T = TypeVar("T")
 
-
-def run(work: Coroutine[Any, Any, T]) -> T:
+def run[T](work: Coroutine[Any, Any, T]) -> T:
     """Run a command's coroutine. Raises OperationFailed for any expected error."""
     try:
         return asyncio.run(work)
@@ -24,7 +22,7 @@ def run(work: Coroutine[Any, Any, T]) -> T:
         raise OperationFailed(str(error)) from None
 
 
-def run_in_cluster(cluster: ClusterOptions, work: Callable[[Clients], Awaitable[T]]) -> T:
+def run_in_cluster[T](cluster: ClusterOptions, work: Callable[[Clients], Awaitable[T]]) -> T:
     """Connect to a cluster's etcd and nodes, and `run` a command with their clients."""
     settings = cluster.settings()
 

@@ -1,7 +1,7 @@
 """`ostraka admin bucket`, the `quota` commands and `ostraka admin settings`."""
 
 from collections.abc import Callable, Iterator
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 import typer
 from typer.core import TyperGroup
@@ -31,7 +31,6 @@ from placement.recovery_speed import RecoverySpeed
 _BUCKETS_PATH: Final = "/api/v1/buckets"
 _SETTINGS_PATH: Final = "/api/v1/settings"
 _DEFAULT_MODE: Final = "default"
-T = TypeVar("T")
 
 bucket_app = typer.Typer(
     help="Show buckets, and set their quotas and schemes.", no_args_is_help=True
@@ -223,7 +222,7 @@ def change_settings(
     )
 
 
-def _print_response(
+def _print_response[T](
     options: AdminOptions, response: T, lines: Callable[[T], Iterator[str]]
 ) -> None:
     if options.as_json:
@@ -312,7 +311,7 @@ def _quota_text(quota: QuotaLimits | None) -> str:
     return ", ".join(limits)
 
 
-def _build_quota_commands(
+def _build_quota_commands[T](
     collection: str, metavar: str, subject: str, model: type[T], lines: Callable[[T], Iterator[str]]
 ) -> typer.Typer:
     """Return the `quota` commands for buckets or for accounts."""

@@ -28,14 +28,14 @@ _STEP_DESCRIPTIONS = {
 }
 
 
-def describe_progress(progress: "MoveProgress") -> str:
+def describe_progress(progress: MoveProgress) -> str:
     text = _STEP_DESCRIPTIONS[progress.step].format(
         copied=progress.copied, verified=progress.verified
     )
     return f"{text} ({progress.reason.rstrip('.')})" if progress.reason else text
 
 
-def _show_progress(display: ProgressDisplay, progress: "MoveProgress") -> None:
+def _show_progress(display: ProgressDisplay, progress: MoveProgress) -> None:
     display.update(describe_progress(progress), stage=(progress.step, progress.reason))
 
 
@@ -59,7 +59,7 @@ def move(
 
     settings = cluster.settings()
 
-    async def work() -> "MoveProgress":
+    async def work() -> MoveProgress:
         clock, randomness = SystemClock(), SystemRandomness()
         stores = await join_cluster_stores(settings, clock, randomness, patient=False)
         try:

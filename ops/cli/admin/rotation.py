@@ -4,7 +4,7 @@ import json
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import typer
 
@@ -39,7 +39,6 @@ Export = Annotated[
         help="The file to create for the new cluster key. Give the same file to continue.",
     ),
 ]
-T = TypeVar("T")
 _REVEALED_DATA = (
     "A stolen disk still reveals the shards on it, including whole copies of small objects, and the"
     " metadata up to the theft. The old key decrypts that, older backups, and the objects that were"
@@ -166,7 +165,9 @@ def _report(message: str) -> None:
     typer.echo(message, err=True)
 
 
-def _run(directory: Path | None, wait: float, work: Callable[[RotationContext], Awaitable[T]]) -> T:
+def _run[T](
+    directory: Path | None, wait: float, work: Callable[[RotationContext], Awaitable[T]]
+) -> T:
     """Connect to the store of this machine with its cluster key, and run `work`."""
     gateway = selected_cluster(directory)
     settings = None if gateway is None else gateway.settings

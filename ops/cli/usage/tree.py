@@ -35,7 +35,7 @@ class Command(NamedTuple):
     description: str
     arguments: tuple[Parameter, ...]
     options: tuple[Parameter, ...]
-    children: Mapping[str, "Command"]
+    children: Mapping[str, Command]
     default_child: str = ""
     """The child that runs if the next word is not the name of a child."""
 
@@ -65,7 +65,7 @@ class Command(NamedTuple):
     def find_option(self, name: str) -> Parameter | None:
         return next((o for o in self.options if name in (o.name, *o.other_names)), None)
 
-    def walk(self) -> Iterator["Command"]:
+    def walk(self) -> Iterator[Command]:
         """Yield this command and everything below it, in the order of registration."""
         yield self
         for child in self.children.values():

@@ -5,7 +5,7 @@ The parameter `at` is a snapshot's name or a timestamp.
 
 from datetime import UTC
 from itertools import compress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import unquote
 
 import msgspec
@@ -47,8 +47,6 @@ RETENTION_DAY_CHOICES: Final = (7, 1, 30, 90)
 """The lengths of history that the console offers. The first is the default."""
 PREVIEW_ROWS_MAX: Final = 200
 _FAILED_ACTIONS: Final = ("over_quota", "damaged", "conflict", "unattributed", "appended")
-
-T = TypeVar("T")
 
 
 @routes.add("GET", "/history")
@@ -328,7 +326,7 @@ def _rewind_path(number: str) -> str:
     return f"rewinds/{number}"
 
 
-async def _get_from_admin_api(
+async def _get_from_admin_api[T](
     store: StoreClient, bucket: str, path: str, kind: type[T], query: Query = ()
 ) -> T:
     found = await store.admin_request("GET", f"v1/buckets/{bucket}/{path}", query=query)

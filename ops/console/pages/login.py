@@ -240,7 +240,7 @@ async def _is_permitted(request: Awaitable[Any]) -> bool:
     """Return whether a probe request succeeds, which decides whether its menu item is shown."""
     try:
         await request
-    except (ConsoleError, CredentialsInvalid):
+    except ConsoleError, CredentialsInvalid:
         return False
     return True
 
@@ -257,5 +257,5 @@ async def _caller_name(store: StoreClient) -> str:
     """
     try:
         return str((await store.iam("GetCallerIdentity"))["Arn"]).split(":", 5)[5]
-    except (ConsoleError, CredentialsInvalid):
+    except ConsoleError, CredentialsInvalid:
         return ""

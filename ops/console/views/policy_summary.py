@@ -14,7 +14,7 @@ def describe_policy(document: str) -> list[str]:
     try:
         statements = json.loads(document)["Statement"]
         return [_describe_statement(each) for each in _as_list(statements)]
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return []
 
 

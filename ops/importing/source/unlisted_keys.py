@@ -140,7 +140,7 @@ async def _read_version(
         etag, size_bytes = headers["etag"].strip('"'), int(headers["content-length"])
         if modified_ms is None:
             modified_ms = int(parsedate_to_datetime(headers["last-modified"]).timestamp()) * 1000
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise ImportFailure("The source does not send its ETag, size and time.") from None
     return SourceVersion(key, version_id, token, modified_ms, etag, size_bytes, order=order)
 
@@ -199,7 +199,7 @@ def _read_versions(path: Path) -> list[tuple[str, int]]:
 def _read_drive_id(drive: Path) -> str:
     try:
         return str(json.loads((drive / ".minio.sys" / "format.json").read_bytes())["xl"]["this"])
-    except (FileNotFoundError, ValueError, KeyError, TypeError):
+    except FileNotFoundError, ValueError, KeyError, TypeError:
         raise ImportFailure(f"{drive} is not a drive of MinIO's erasure backend.") from None
     except OSError as error:
         raise _unreadable_error(error) from None

@@ -155,7 +155,7 @@ class Expiry:
         try:
             if await self._expire(bucket_id, history):
                 self._turns[bucket_id] = None
-        except (HeadChanged, NoSuchBucket):
+        except HeadChanged, NoSuchBucket:
             return  # the next pass reads the head again
         except RecordError as error:
             if history.last_error != str(error):

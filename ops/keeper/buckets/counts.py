@@ -40,7 +40,7 @@ class ObjectTotals(NamedTuple):
     saved_bytes: int = 0
 
 
-def object_totals(count: "UsageRecord | UsageCounter") -> ObjectTotals:
+def object_totals(count: UsageRecord | UsageCounter) -> ObjectTotals:
     return ObjectTotals(
         count.objects, count.size_bytes, count.noncurrent, count.noncurrent_bytes, count.saved_bytes
     )
@@ -103,7 +103,7 @@ class UsageCounter(msgspec.Struct):
     bucket_id: bytes
     name: str
     owner: str
-    index: dict[bytes, "UsageCounter"]
+    index: dict[bytes, UsageCounter]
     objects: int = 0
     size_bytes: int = 0
     noncurrent: int = 0

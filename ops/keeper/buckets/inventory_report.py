@@ -250,5 +250,5 @@ def _try_decode(kv: KeyValue) -> ObjectEntry | None:
         return None
 
 
-def _md5(data: bytes) -> "hashlib._Hash":
+def _md5(data: bytes) -> hashlib._Hash:
     return hashlib.md5(data, usedforsecurity=False)

@@ -274,7 +274,7 @@ class Lifecycle(RulePass):
                     self.progress.uploads += await upload_commits.abort(
                         self._metadata, page.entry, upload, now_ms=now_ms
                     )
-                except (MetadataError, OutcomeUnknown):
+                except MetadataError, OutcomeUnknown:
                     self.progress.skipped += 1
 
     async def _expire(
@@ -312,7 +312,7 @@ class Lifecycle(RulePass):
                 for entries, revision in zip(queued, revisions, strict=True):
                     if entries:
                         backlog.end(entries, revision)
-        except (GarbageBacklogged, OutcomeUnknown):
+        except GarbageBacklogged, OutcomeUnknown:
             # Some may succeed on their own. One that was already applied fails its comparisons.
             return sum([await self._commit_unbatched(txn) for txn in batch])
         return len(batch) - revisions.count(0)
@@ -320,5 +320,5 @@ class Lifecycle(RulePass):
     async def _commit_unbatched(self, txn: Txn) -> bool:
         try:
             return (await self._metadata.transactions.run(txn)).succeeded
-        except (GarbageBacklogged, OutcomeUnknown):
+        except GarbageBacklogged, OutcomeUnknown:
             return False

@@ -201,7 +201,7 @@ class DueSchedule:
             self._saved_at = self._clock.monotonic()
         self._is_current = True
 
-    async def _replay(self, update: "_Update", after: int, present: int) -> int:
+    async def _replay(self, update: _Update, after: int, present: int) -> int:
         """Apply the changes up to at least `present`, and return their number."""
         count = 0
         if after == present:
@@ -219,7 +219,7 @@ class DueSchedule:
                     break
         return count
 
-    def _build_writes(self, update: "_Update") -> Iterator[Operation]:
+    def _build_writes(self, update: _Update) -> Iterator[Operation]:
         for bucket_id in sorted(update.removed - update.bucket_ids):
             yield DeleteRange(self._prefix + bucket_id)
         for bucket_id, bucket in update.buckets.items():
@@ -257,7 +257,7 @@ class DueSchedule:
             entry = await self._metadata.buckets.read_unchecked(
                 name or (saved.bucket if saved else "")
             )
-        except (MetadataError, RecordError):
+        except MetadataError, RecordError:
             return None
         settings = self._digest(entry)
         if saved is not None and saved.settings == settings:

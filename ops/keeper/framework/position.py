@@ -1,16 +1,14 @@
 """The position from which a job resumes after a restart or on another keeper."""
 
 import logging
-from typing import Generic, TypeVar
 
 from gateway.metadata.records import Record, RecordError, decode, encode
 from placement.metastore.interface import Metastore, Put, Txn, key_unchanged_condition
 
-R = TypeVar("R", bound=Record)
 log = logging.getLogger("ostraka.keeper")
 
 
-class SavedPosition(Generic[R]):
+class SavedPosition[R: Record]:
     """A record under one metadata key. The job reads and replaces `value`; the runner does the I/O.
 
     It is saved by compare-and-swap, so a former leader cannot overwrite a later position.

@@ -205,7 +205,7 @@ async def read_leaders(membership: Metastore) -> Leaders:
 def _shares_jobs(entry: bytes) -> bool:
     try:
         return msgspec.json.decode(entry, type=_Abilities).shares_jobs
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return False
 
 

@@ -12,7 +12,7 @@ import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import Enum, auto
 from itertools import islice
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from gateway.metadata.records import BlobRef
 from ops.keeper.batches import chunks, run_concurrently
@@ -31,7 +31,6 @@ DRIVES_PER_DELETE = 6
 per group commit, so one at a time is slow, and many at once would block the node's event loop.
 """
 
-T = TypeVar("T")
 FoundShards = dict[BlobId, set[tuple[str, DriveId, int]]]
 """The node, drive and index of the shards of each blob."""
 
@@ -185,7 +184,7 @@ async def _find_on_all_drives(
     return found
 
 
-async def _call_nodes(
+async def _call_nodes[T](
     items: Mapping[str, Sequence[tuple[DriveId, T]]],
     call: Callable[[str, Sequence[tuple[DriveId, T]]], Awaitable[None]],
     items_per_call: int,

@@ -83,7 +83,7 @@ class _Outbox:
         destination: DestinationRecord,
         authorization: str,
         queue: EventQueueReader,
-        send: "_SendQueued",
+        send: _SendQueued,
         clock: Clock,
     ) -> None:
         self.queue = queue

@@ -232,7 +232,7 @@ async def _iter_snapshot_values(
     wanted: Container[bytes],
     parts: Sequence[SnapshotPart],
     read: Callable[[SnapshotPart], Awaitable[bytes]],
-) -> AsyncGenerator[tuple[bytes, bytes], None]:
+) -> AsyncGenerator[tuple[bytes, bytes]]:
     """Yield every value that the snapshot parts hold for the wanted keys, newest first."""
     for part in reversed(parts):
         try:

@@ -40,7 +40,7 @@ async def read_last_seen(membership: Metastore) -> LastSeenDrives:
     (found,) = await membership.get_many([KEY])
     try:
         return {} if found is None else msgspec.json.decode(found.value, type=LastSeenDrives)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return {}
 
 

@@ -138,7 +138,7 @@ class EpochClosingJob:
 
         try:
             new = await self._maps.change(edit, self._leadership_compares())
-        except (MapChangeError, OperationFailed):
+        except MapChangeError, OperationFailed:
             return
         self.closed += 1
         # The new epoch has the same placement, so the scan's result still holds.

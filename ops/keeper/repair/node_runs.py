@@ -22,7 +22,7 @@ class NodeProcessIds:
     @classmethod
     def from_records(
         cls, nodes: Mapping[str, NodeRecord], drives: Mapping[DriveId, DriveRecord]
-    ) -> "NodeProcessIds":
+    ) -> NodeProcessIds:
         return cls(
             {name: node.run for name, node in nodes.items()},
             {drive: record.node for drive, record in drives.items()},

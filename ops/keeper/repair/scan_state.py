@@ -92,7 +92,7 @@ class ScanFindings(msgspec.Struct, array_like=True):
     needs_retry: bool = False
 
     @classmethod
-    def from_placement_view(cls, view: PlacementView) -> "ScanFindings":
+    def from_placement_view(cls, view: PlacementView) -> ScanFindings:
         epoch = view.placement.map.epoch
         return cls(epoch, set(view.live), set(view.lost), set(view.awaited), set(view.lost))
 

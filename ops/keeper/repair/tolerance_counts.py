@@ -59,7 +59,7 @@ class BlobTotal(msgspec.Struct, frozen=True):
     blobs: int = 0
     size_bytes: int = 0
 
-    def plus(self, other: "BlobTotal") -> "BlobTotal":
+    def plus(self, other: BlobTotal) -> BlobTotal:
         return BlobTotal(self.blobs + other.blobs, self.size_bytes + other.size_bytes)
 
 
@@ -181,7 +181,7 @@ class RedundancyCounter:
         )
 
     @classmethod
-    def from_state(cls, state: CounterState) -> "RedundancyCounter":
+    def from_state(cls, state: CounterState) -> RedundancyCounter:
         counter = cls()
         counter._bits = {drive: bit for bit, drive in enumerate(state.drives)}
         for k, alone, others, blobs, size_bytes in state.held:

@@ -5,7 +5,7 @@ first, in order.
 """
 
 from collections.abc import Callable, Collection, Iterable
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -43,8 +43,6 @@ _FIRST_TASK_READ_LIMIT: Final = 32
 _DISCARD_DESTINATION: Final = destination_id("")
 """A placeholder destination for old tasks that must be discarded."""
 
-_Entry = TypeVar("_Entry", ReplicationTask, BackfillRecord)
-
 
 class QueuedTask(NamedTuple):
     """A replication task with its metadata key and revision."""
@@ -62,7 +60,9 @@ def decode_tasks(kvs: Iterable[KeyValue]) -> list[QueuedTask]:
     return [QueuedTask(kv, _decode_entry(ReplicationTask, kv)) for kv in kvs]
 
 
-def _decode_entry(kind: type[_Entry], kv: KeyValue) -> _Entry:
+def _decode_entry[Entry: (ReplicationTask, BackfillRecord)](
+    kind: type[Entry], kv: KeyValue
+) -> Entry:
     try:
         return decode(kind, kv.value)
     except RecordError as error:

@@ -147,7 +147,7 @@ class _RouteChanged(Exception):
 class _Outbox:
     """The versions on their way from one queue."""
 
-    def __init__(self, queue: bytes, route: _Route, send: "_SendTask", clock: Clock) -> None:
+    def __init__(self, queue: bytes, route: _Route, send: _SendTask, clock: Clock) -> None:
         self.queue = queue
         self.route = route
         self.feeder: QueueFeeder[bytes, QueuedTask] = QueueFeeder(
@@ -265,7 +265,7 @@ class Replicator:
         async with self._turns[await self._remote_store_for_queue(queue)]:
             try:
                 return await self._run_replication_round(queue)
-            except (NoSuchBucket, _RouteChanged):
+            except NoSuchBucket, _RouteChanged:
                 return True  # the next round discards the queue or reports the failure
             except QueueDamaged as error:
                 log.warning(

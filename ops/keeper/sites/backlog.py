@@ -40,7 +40,7 @@ class Work(msgspec.Struct, eq=False):
     failures: int = 0
     error: str = ""
     retry_at: float = 0.0
-    following: "Work | None" = None
+    following: Work | None = None
     """The changes that arrived while this work was running."""
 
     @property

@@ -85,7 +85,7 @@ async def _find_failing(
         await _check(context, versions, read_bytes_max)
     except BlobUnavailable:
         raise
-    except (BlobDamaged, RecordError, KeyNotFound, KeyUnusable):
+    except BlobDamaged, RecordError, KeyNotFound, KeyUnusable:
         if middle := len(versions) // 2:
             first = await _find_failing(context, versions[:middle], read_bytes_max)
             return first + await _find_failing(context, versions[middle:], read_bytes_max)

@@ -152,7 +152,7 @@ class SpeedMonitor:
         try:
             async with asyncio.timeout(TIMEOUT_SECONDS):
                 counters = (await node.stats())["drives"]
-        except (PeerUnavailable, TimeoutError):
+        except PeerUnavailable, TimeoutError:
             return None
         now = self._clock.monotonic()
         then, before = self._counters.get(name, (now, {}))

@@ -9,7 +9,7 @@ rounds, which rules out a brief stall.
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from statistics import median_high
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 SLOW_FACTOR = 10.0
 RECOVERED_FACTOR = 3.0
@@ -21,9 +21,6 @@ PEERS_MIN = 2
 SEEK_SECONDS = 0.015
 DISK_BYTES_PER_SECOND = 50e6
 BUSY_FRACTION = 0.25
-
-Subject = TypeVar("Subject")
-"""A node's name or a drive's id."""
 
 
 class ProbeLimits(NamedTuple):
@@ -38,14 +35,14 @@ DRIVE_LIMITS: Final = ProbeLimits(0.125, 0.5)
 
 
 @dataclass(frozen=True)
-class SlownessState(Generic[Subject]):
+class SlownessState[Subject]:
     """The slow drives or nodes. `streaks` counts consecutive probes that contradict a verdict."""
 
     slow: frozenset[Subject] = frozenset()
     streaks: Mapping[Subject, int] = field(default_factory=dict)
 
 
-def evaluate_probes(
+def evaluate_probes[Subject](
     before: SlownessState[Subject], seconds: Mapping[Subject, float], limits: ProbeLimits
 ) -> SlownessState[Subject]:
     """Return which drives or nodes are slow after a round of probes with these durations.

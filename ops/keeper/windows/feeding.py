@@ -8,7 +8,7 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from functools import partial
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS, ROUND_WAIT_SECONDS
 from ops.keeper.windows.rule import WindowLimits
@@ -27,11 +27,8 @@ _READ_REST_FACTOR: Final = 5.0
 _NEW_KEYS_PER_RETRY: Final = 8
 _FAILED_KEYS_READ_PER_SECOND: Final = 100
 
-K = TypeVar("K", bound=Hashable)
-T = TypeVar("T")
 
-
-class QueuePage(NamedTuple, Generic[K, T]):
+class QueuePage[K: Hashable, T](NamedTuple):
     """Entries from the head of a queue, by key, and whether more are queued behind them."""
 
     lines: Mapping[K, Sequence[T]]
@@ -55,7 +52,7 @@ class _Retry(NamedTuple):
     due_at: float
 
 
-class QueueFeeder(Generic[K, T]):
+class QueueFeeder[K: Hashable, T]:
     """Sends the entries of one queue. `send`, or the next read, must remove those that are done."""
 
     def __init__(

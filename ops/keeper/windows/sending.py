@@ -5,7 +5,7 @@ import contextlib
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from ops.keeper.windows.rule import (
     SAMPLE_REQUESTS_MIN,
@@ -32,9 +32,6 @@ OVERLOADS_PER_KEY_MAX: Final = 6
 _FREE_BYTES: Final = 64 << 10
 """Transfers up to this size never wait for memory. The window's size bounds their total."""
 _FORGET_AFTER_IDLE_SECONDS: Final = 60.0
-
-K = TypeVar("K", bound=Hashable)
-T = TypeVar("T")
 
 
 class _NoMemory(BaseException):
@@ -83,7 +80,7 @@ class Attempt:
         self.failure_weight = FAILURES_BEFORE_HALT / REJECTIONS_BEFORE_HALT
 
 
-class _Line(Generic[K, T]):
+class _Line[K: Hashable, T]:
     """The unsent items of one key."""
 
     def __init__(self, key: K) -> None:
@@ -93,7 +90,7 @@ class _Line(Generic[K, T]):
         self.reserved_bytes = 0
 
 
-class SendWindow(Generic[K, T]):
+class SendWindow[K: Hashable, T]:
     """Calls `send` for each added item, with as many calls at once as the receiver keeps up with.
 
     The window halts when several items fail in a row or `send` raises an exception. It then drops

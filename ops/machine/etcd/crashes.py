@@ -72,7 +72,7 @@ def read_crashes(directory: MachineDirectory) -> CrashRecord:
     """Read the etcd member's crash record. A missing or damaged file yields an empty record."""
     try:
         return msgspec.json.decode(_crash_record_path(directory).read_bytes(), type=CrashRecord)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return CrashRecord()
 
 

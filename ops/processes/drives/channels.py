@@ -12,7 +12,7 @@ import pickle
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from enum import IntEnum
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from placement.errors import PlacementError
 from placement.rpc.client import Reply, RpcClient
@@ -68,7 +68,7 @@ def receive_descriptors(channel: socket.socket) -> Iterator[tuple[DescriptorKind
                 yield DescriptorKind(message[0]), descriptor, os.fsdecode(message[1:])
 
 
-class RemoteObject(Generic[_Target]):
+class RemoteObject[Target]:
     """Calls the methods of an object in another process of the node, in order."""
 
     def __init__(self, rpc: RpcClient) -> None:

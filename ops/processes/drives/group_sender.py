@@ -80,7 +80,7 @@ class GroupSender:
             )
             call.add_done_callback(partial(self._receive, message))
 
-    def _receive(self, message: _Message, call: "asyncio.Future[Reply]") -> None:
+    def _receive(self, message: _Message, call: asyncio.Future[Reply]) -> None:
         if (error := call.exception()) is not None:
             self._fail(message.process, f"did not confirm a write ({error})")
         group = message.group

@@ -333,7 +333,7 @@ def _require_enough_drives(
 def _start_new_incarnation(
     settings: ProcessSettings,
     draft: MetadataDraft,
-    plan: "RestorePlan",
+    plan: RestorePlan,
     drives: Sequence[tuple[str, DriveIdentity]],
     drives_mark: MetadataMark | None,
     older: _StalePosition,

@@ -72,7 +72,7 @@ def read_drive_identities(settings: ProcessSettings) -> list[tuple[str, DriveIde
                     Slot(drive.slot),
                     is_managed=drive.may_adopt,
                 )
-        except (DriveRejected, OSError):
+        except DriveRejected, OSError:
             continue
         if identity is not None and identity.cluster_id == settings.cluster_id:
             found.append((drive.path, identity))

@@ -135,6 +135,6 @@ def _is_intact(key: bytes, value: bytes) -> bool:
             ClusterMap.decode(value)
     except MetadataFormatTooNew:
         return True  # reported later, by the code that reads the record
-    except (MembershipError, RecordError, ValueError):
+    except MembershipError, RecordError, ValueError:
         return False
     return True

@@ -69,7 +69,7 @@ class _GrpcClient:
         for connection in tuple(self._opened):
             await connection.close()
 
-    async def _connect(self, timeout_seconds: float) -> "_Connection":
+    async def _connect(self, timeout_seconds: float) -> _Connection:
         """Return a usable connection. Concurrent callers share one attempt to connect."""
         try:
             async with (
@@ -87,7 +87,7 @@ class _GrpcClient:
         except (OSError, TimeoutError, CallFailed) as error:
             raise CallFailed(StatusCode.UNAVAILABLE, f"{NOT_SENT_PREFIX}; {error!r}") from error
 
-    async def _open(self) -> "_Connection":
+    async def _open(self) -> _Connection:
         host, _, port = self.address.rpartition(":")
         host = host.strip("[]")
         connection = _Connection(self._receive_window)
@@ -131,7 +131,7 @@ class StreamingGrpcClient(_GrpcClient):
         super().__init__(address, tls, server_name)
         self._streams: weakref.WeakSet[ResponseStream] = weakref.WeakSet()
 
-    async def open(self, path: str, message: bytes, *, metadata: Metadata) -> "ResponseStream":
+    async def open(self, path: str, message: bytes, *, metadata: Metadata) -> ResponseStream:
         """Send an encoded request, or raise CallFailed. The caller must cancel the stream."""
         connection = await self._connect(_CONNECT_TIMEOUT_SECONDS)
         stream = connection.open_stream(self._header_block(path, metadata=metadata), message)
@@ -178,7 +178,7 @@ class ResponseStream(_Call):
 
     last_data_frame_flags = 0
 
-    def __init__(self, connection: "_Connection", stream_id: int, window: int) -> None:
+    def __init__(self, connection: _Connection, stream_id: int, window: int) -> None:
         super().__init__(stream_id, asyncio.get_running_loop().create_future(), window)
         self._connection = connection
         self._buffer = bytearray()

@@ -280,7 +280,7 @@ class Maintenance:
             try:
                 async with asyncio.timeout(timeout_seconds):
                     quota_bytes = await self._read_quota_metric(address)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 return cached[1] if cached else 0
             cached = self._quotas[address] = (connection, quota_bytes)
         return cached[1]

@@ -127,7 +127,7 @@ class EtcdConnections:
 
     async def read_from_every_member(
         self, call: UnaryMethod, request: bytes
-    ) -> AsyncGenerator[tuple[MemberConnection, Any], None]:
+    ) -> AsyncGenerator[tuple[MemberConnection, Any]]:
         """Send a read to every member at once and yield the responses as they arrive.
 
         Members that fail or time out are skipped.

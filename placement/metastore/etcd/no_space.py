@@ -55,7 +55,7 @@ class SpaceAlarm:
     async def _is_alarm_active(self) -> bool:
         try:
             alarms = await self._maintenance.alarms()
-        except (MetastoreDenied, NoSpace):
+        except MetastoreDenied, NoSpace:
             return False  # The alarm cannot be queried, so let the next write find out.
         except MetastoreUnavailable:
             return True

@@ -304,7 +304,7 @@ class EtcdMetastore:
         except NoSpace as error:
             self._alarm.activate()
             raise OutcomeUnknown(f"etcd ran out of space: {error}") from error
-        except (DuplicateKey, RequestTooLarge, LeaseNotFound, RevisionUnavailable, ValueError):
+        except DuplicateKey, RequestTooLarge, LeaseNotFound, RevisionUnavailable, ValueError:
             return await asyncio.gather(*map(self._send_unbatched, batch))
         revision = response.header.revision
         return [

@@ -21,7 +21,7 @@ _VARINT, _LENGTH_DELIMITED = 0, 2
 _FIXED_SIZE_BY_WIRE_TYPE = {1: 8, 5: 4}
 
 
-async def read_responses(stream: ResponseStream) -> AsyncGenerator[Any, None]:
+async def read_responses(stream: ResponseStream) -> AsyncGenerator[Any]:
     """Yield a stream's `WatchResponse` messages until it raises CallFailed.
 
     A large response is split as etcd would split it: each fragment has events, and all but the last

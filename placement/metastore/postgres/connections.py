@@ -59,7 +59,7 @@ class Connection:
     make a commit visible that no standby has.
     """
 
-    def __init__(self, raw: "asyncpg.Connection[Any]", server: tuple[str, int]) -> None:
+    def __init__(self, raw: asyncpg.Connection[Any], server: tuple[str, int]) -> None:
         self.raw = raw
         self.server = server
         self.timeline = ""
@@ -223,7 +223,7 @@ async def _connect_to_primary(
     raise (MetastoreDenied if is_denied else MetastoreUnavailable)("; ".join(map(str, errors)))
 
 
-def _successful_connections(attempts: Sequence["asyncio.Task[Connection]"]) -> list[Connection]:
+def _successful_connections(attempts: Sequence[asyncio.Task[Connection]]) -> list[Connection]:
     return [
         attempt.result()
         for attempt in attempts

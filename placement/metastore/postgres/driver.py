@@ -22,7 +22,7 @@ _ALPN = ("postgresql",)
 
 async def open_connection(
     address: DatabaseAddress, server: tuple[str, int]
-) -> "asyncpg.Connection[Any]":
+) -> asyncpg.Connection[Any]:
     """Log in to one server. Raises OSError and asyncpg's errors."""
     connect = partial(
         asyncpg.connect,

@@ -58,7 +58,8 @@ class DatabaseLoader:
         async with self._database.connection() as connection:
             await connection.execute(_CREATE_PROGRESS_SQL)
             await ensure_replica_identity(connection, "ostraka.loading")
-            ((self._progress,),) = await connection.fetch("SELECT progress FROM ostraka.loading")
+            ((progress,),) = await connection.fetch("SELECT progress FROM ostraka.loading")
+        self._progress = bytes(progress)
         return self._progress
 
     async def read(self, start: bytes, limit: int) -> list[KeyValue]:

@@ -65,11 +65,11 @@ class DatabaseReader:
             _take_read_batch, self._read_ranges, in_flight_max=STATEMENTS_IN_FLIGHT
         )
 
-    def get_many(self, keys: Sequence[bytes]) -> "asyncio.Future[tuple[KeyValue | None, ...]]":
+    def get_many(self, keys: Sequence[bytes]) -> asyncio.Future[tuple[KeyValue | None, ...]]:
         _require_within_limit(keys)
         return self._lookups.submit(_QueuedRead(keys, len(keys)))
 
-    def read(self, requests: Sequence[Range]) -> "asyncio.Future[tuple[RangeResult, ...]]":
+    def read(self, requests: Sequence[Range]) -> asyncio.Future[tuple[RangeResult, ...]]:
         _require_within_limit(requests)
         return self._ranges.submit(_QueuedRead(requests, sum(map(_max_rows_returned, requests))))
 

@@ -138,7 +138,7 @@ class PostgresDatabase:
         async with self._writer_pool.connection() as connection:
             try:
                 rows = await connection.fetch(statement, arguments)
-            except (WaitingForLock, MetastoreFull):
+            except WaitingForLock, MetastoreFull:
                 raise
             except MetastoreUnavailable as error:
                 raise OutcomeUnknown(str(error)) from error

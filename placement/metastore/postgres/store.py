@@ -82,7 +82,7 @@ class PostgresMetastore(RemoteMetastore):
         while True:
             try:
                 return await call(argument)
-            except (OutcomeUnknown, MetastoreFull, MetastoreDenied):
+            except OutcomeUnknown, MetastoreFull, MetastoreDenied:
                 raise
             except MetastoreUnavailable:
                 if self._is_closed or self._clock.monotonic() + pause > deadline:

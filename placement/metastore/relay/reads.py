@@ -113,7 +113,7 @@ class QueryRelay:
         return list(split_snapshot(snapshot, queries))
 
 
-def _respond(request: Request, result: "asyncio.Future[Snapshot]") -> None:
+def _respond(request: Request, result: asyncio.Future[Snapshot]) -> None:
     if (error := result.exception()) is None:
         request.reply(_encode(result.result()))
     else:

@@ -66,7 +66,7 @@ class _Commit(NamedTuple):
     checksum: bytes
     data: bytes
 
-    def verified(self) -> "_Commit":
+    def verified(self) -> _Commit:
         if self.checksum != checksum_fields(self.data, numbers=self[:4]):
             raise RowDamaged("a row of the history of changes fails its checksum")
         return self

@@ -129,7 +129,7 @@ class GroupCommit:
 
     # -- Gather --
 
-    def _run_in_batch(self, work: BatchWork) -> "asyncio.Future[object]":
+    def _run_in_batch(self, work: BatchWork) -> asyncio.Future[object]:
         """Run `work` as part of a batch, and return a future that resolves after the commit."""
         future: asyncio.Future[object] = self._loop.create_future()
         self._enqueue(work, future)

@@ -80,7 +80,7 @@ class MetadataDraft:
         for key in deleted:
             del last[key]
         seed = checksum_seed(revision, revision, 1, 0)
-        checksums = map(digest, map(add, last, last.values()), itertools.repeat(seed))
+        checksums = map(digest, map(add, last, last.values(), strict=True), itertools.repeat(seed))
         fields = list(
             itertools.chain.from_iterable(zip(last, last.values(), checksums, strict=True))
         )

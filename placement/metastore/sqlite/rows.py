@@ -95,7 +95,7 @@ def verify_rows(rows: Sequence[tuple[bytes, bytes, int, bytes]]) -> tuple[list[b
         return [], []
     keys, values, seeds, checksums = map(list, zip(*rows, strict=True))
     try:
-        computed = list(map(digest, map(add, keys, values), seeds))
+        computed = list(map(digest, map(add, keys, values, strict=True), seeds, strict=True))
     except TypeError:
         raise row_damaged_error(keys[0]) from None
     if computed != checksums:

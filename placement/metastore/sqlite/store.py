@@ -92,7 +92,7 @@ class SqliteMetastore(GroupCommit):
     async def txn(self, txn: Txn) -> TxnResult:
         return await self.submit(txn)
 
-    def submit(self, txn: Txn) -> "asyncio.Future[TxnResult]":
+    def submit(self, txn: Txn) -> asyncio.Future[TxnResult]:
         """Queue a transaction and return a future for its result or rejection."""
         future: asyncio.Future[TxnResult] = self._loop.create_future()
         self.submit_to(txn, future)

@@ -2,11 +2,9 @@
 
 import sys
 from bisect import bisect_left, insort
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from storage_node.interface import ROUTINE_PRIORITY
-
-T = TypeVar("T")
 
 DiskPosition = tuple[int, int]
 """A segment id and an offset in that segment."""
@@ -22,7 +20,7 @@ _SortKey = tuple[int, int, DiskPosition, int]
 """A queued step's priority, sweep across the disk, disk position and arrival number."""
 
 
-class DiskWorkQueue(Generic[T]):
+class DiskWorkQueue[T]:
     """Orders items by priority, and within a priority by ascending disk position (an elevator).
 
     An item at or before the last served position waits for the next pass. Items with the same

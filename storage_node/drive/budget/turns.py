@@ -145,7 +145,7 @@ class NodeBudget:
         self._cpu_free_at = start + STEP_CPU_SECONDS / self.speed.share
         return start
 
-    def _budget_for_drive(self, drive: DriveId) -> "_DriveBudget":
+    def _budget_for_drive(self, drive: DriveId) -> _DriveBudget:
         budget = self._drives.get(drive)
         if budget is None:
             budget = self._drives[drive] = _DriveBudget(self)

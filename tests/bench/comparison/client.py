@@ -36,7 +36,7 @@ class Connection(asyncio.BufferedProtocol):
         """The bytes of the body that have yet to arrive, or None until the head is complete."""
 
     @classmethod
-    async def open(cls, target: Target, certificate: Path | None) -> "Connection":
+    async def open(cls, target: Target, certificate: Path | None) -> Connection:
         tls = ssl.create_default_context(cafile=certificate) if certificate else None
         url = urlsplit(target.endpoint)
         host, port, loop = url.hostname or "", url.port or 80, asyncio.get_running_loop()

@@ -113,7 +113,7 @@ class Store:
         )
 
     @contextmanager
-    def running(self) -> Iterator["Store"]:
+    def running(self) -> Iterator[Store]:
         """Start the store, create the bucket, and kill all processes when the block ends."""
         try:
             self._start()
@@ -151,7 +151,7 @@ class Store:
             # MinIO creates buckets before all its machines and drives are connected.
             for number in range(30):
                 s3.put_object(Bucket=BUCKET, Key=f"ready{number}", Body=b"ready")
-        except (BotoCoreError, ClientError):
+        except BotoCoreError, ClientError:
             return False
         return True
 

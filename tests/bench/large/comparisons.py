@@ -46,7 +46,7 @@ class Reading(NamedTuple):
     by_process: CpuSeconds | None = None
 
 
-Turns = Generator[Reading | None, None, None]
+Turns = Generator[Reading | None]
 """A step's readings. None gives the other store a turn, because a machine's speed varies over time."""
 
 

@@ -196,7 +196,7 @@ class Store(ABC):
                 connection.request("GET", path, headers=headers)
                 response = connection.getresponse()
                 body = response.read()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
         if response.status == 503:
             return None

@@ -16,7 +16,7 @@ from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
 
-def differences(compared: "filecmp.dircmp[str]") -> list[str]:
+def differences(compared: filecmp.dircmp[str]) -> list[str]:
     """Return the files that differ between two directory trees."""
     found = [*compared.left_only, *compared.right_only, *compared.diff_files]
     for sub in compared.subdirs.values():

@@ -89,7 +89,7 @@ class Writers:
         self.refused = 0
         self._threads = [threading.Thread(target=self._work, args=(n,)) for n in range(WRITERS)]
 
-    def __enter__(self) -> "Writers":
+    def __enter__(self) -> Writers:
         for thread in self._threads:
             thread.start()
         return self
@@ -113,7 +113,7 @@ class Writers:
                 self.possible.setdefault(key, {"absent"}).add(digest)
             try:
                 self.s3[number % len(self.s3)].put_object(Bucket=BUCKET, Key=key, Body=body)
-            except (BotoCoreError, ClientError):
+            except BotoCoreError, ClientError:
                 self.refused += 1
                 time.sleep(0.02)
                 continue

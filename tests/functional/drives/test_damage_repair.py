@@ -207,7 +207,7 @@ def test_rows_hidden_by_a_flipped_bit_are_recovered_from_the_drives(store: Store
     def is_served() -> bool:
         try:
             assert_contents(store, stored)
-        except (ClientError, BotoCoreError):
+        except ClientError, BotoCoreError:
             return False
         return True
 

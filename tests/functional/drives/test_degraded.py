@@ -159,7 +159,7 @@ def test_two_drives_vanish_under_load_and_no_request_fails(own_store: StoreProce
 
     def let_them_work() -> None:
         wanted = [turn + 4 for turn in turns]
-        eventually(lambda: bool(failures) or all(map(operator.ge, turns, wanted)), 60)
+        eventually(lambda: bool(failures) or all(map(operator.ge, turns, wanted, strict=False)), 60)
 
     threads = [threading.Thread(target=work, args=(n,)) for n in range(len(turns))]
     for thread in threads:

@@ -138,7 +138,7 @@ def flip(files: dict[Kind, list[Path]], chance: random.Random) -> str:
         try:
             size = len(path.read_bytes().rstrip(b"\0"))
             flipped(0, max(size, 1), chance)(path)
-        except (FileNotFoundError, IndexError):  # just deleted, or empty
+        except FileNotFoundError, IndexError:  # just deleted, or empty
             continue
         return kind.name
 

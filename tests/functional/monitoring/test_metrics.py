@@ -122,7 +122,7 @@ def test_degraded_reads_and_writes_are_counted(tmp_path: Path) -> None:
             for key in keys:
                 s3.get_object(Bucket="degraded", Key=key)["Body"].read()
             s3.put_object(Bucket="degraded", Key="new", Body=os.urandom(1 << 20))
-            return all(map(operator.gt, degraded(store), before))
+            return all(map(operator.gt, degraded(store), before, strict=False))
 
         eventually(counted, 40)
     finally:

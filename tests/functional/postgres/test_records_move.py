@@ -52,7 +52,7 @@ class Writers:
         """The duration of each acknowledged write."""
         self.errors: list[str] = []
 
-    def __enter__(self) -> "Writers":
+    def __enter__(self) -> Writers:
         for thread in self._threads:
             thread.start()
         self.await_progress()

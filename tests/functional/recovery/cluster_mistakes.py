@@ -237,7 +237,7 @@ class ClusterCaseRunner:
                         s3.head_bucket(Bucket=BUCKET)
                         break
                     s3.put_object(Bucket=BUCKET, Key=key, Body=body)
-                except (BotoCoreError, ClientError):
+                except BotoCoreError, ClientError:
                     time.sleep(POLL_SECONDS)
                 else:
                     self.acknowledged[key] = body

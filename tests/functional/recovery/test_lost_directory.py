@@ -63,7 +63,7 @@ class Writer(threading.Thread):
                 else:
                     self._change_object()
                 self.acknowledged += 1
-        except (BotoCoreError, ClientError):
+        except BotoCoreError, ClientError:
             return
 
     def _change(self, name: str, value: str, call: Callable[[], object]) -> None:

@@ -51,7 +51,7 @@ def test_hung_worker_and_keeper_are_replaced(tmp_path: Path) -> None:
             client = store.client()
             try:
                 return bool(client.get_object(Bucket="hung", Key="before")["Body"].read())
-            except (ClientError, BotoCoreError):
+            except ClientError, BotoCoreError:
                 return False
             finally:
                 client.close()
@@ -86,7 +86,7 @@ def test_hung_storage_process_is_killed_before_it_is_replaced(
         def writes() -> bool:
             try:
                 s3.put_object(Bucket="hung", Key="after", Body=b"after")
-            except (ClientError, BotoCoreError):
+            except ClientError, BotoCoreError:
                 return False
             return True
 
@@ -155,7 +155,7 @@ def test_up_restarts_a_hung_node_keeper_and_agent(tmp_path: Path) -> None:
             try:
                 client.put_object(Bucket="hung", Key="after", Body=b"after")
                 body = client.get_object(Bucket="hung", Key="before")["Body"].read()
-            except (ClientError, BotoCoreError):
+            except ClientError, BotoCoreError:
                 return False
             return bool(body == b"before")
 

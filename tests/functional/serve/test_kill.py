@@ -75,7 +75,7 @@ class Load:
                 self.attempted.setdefault(key, set()).add(digest)
             try:
                 self._s3.put_object(Bucket=self._bucket, Key=key, Body=body)
-            except (BotoCoreError, ClientError):
+            except BotoCoreError, ClientError:
                 return
             with self._lock:
                 self.acknowledged[key] = digest

@@ -557,7 +557,7 @@ def is_port_closed(host: str, port: int) -> bool:
     """Return whether connections to the port are refused."""
     try:
         socket.create_connection((host, port), timeout=5).close()
-    except (ConnectionRefusedError, ConnectionResetError):
+    except ConnectionRefusedError, ConnectionResetError:
         return True
     return False
 

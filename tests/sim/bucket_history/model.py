@@ -54,7 +54,7 @@ class RunningRewind:
 class BucketModel:
     """Follows one bucket, which is empty at first, and checks what its transactions record."""
 
-    def __init__(self, world: "World", entry: BucketEntry, *, is_linearized: bool) -> None:
+    def __init__(self, world: World, entry: BucketEntry, *, is_linearized: bool) -> None:
         """With `is_linearized`, the writes of rewinds are added to the clients' operations."""
         assert entry.record.history is not None
         self._world = world

@@ -66,7 +66,7 @@ class Mirror:
 class HistoryWorkload:
     """The operator and the follower of the buckets that keep history."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._process = process = world.process("historian")
         self._random = process.random

@@ -133,7 +133,7 @@ class TimedOffload(InlineBlockingExecutor):
     def __init__(self, accesses: list[Access]) -> None:
         self._accesses = accesses
 
-    def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":
+    def __call__(self, work: Callable[[], T]) -> asyncio.Future[T]:
         loop = asyncio.get_running_loop()
         for access in self._take_accesses():  # made on the event loop, which cannot wait
             access(loop.time())

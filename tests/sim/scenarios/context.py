@@ -59,7 +59,7 @@ class Scenario:
 
     name: str
     mutations: tuple[str, ...]
-    script: "Callable[[ScenarioContext], Awaitable[None]]"
+    script: Callable[[ScenarioContext], Awaitable[None]]
     nodes: int
     scheme: Scheme
     keys: int
@@ -100,12 +100,14 @@ def scenario(
     window_seconds: float | None = None,
     garbage_seconds: float = 1.0,
     partitions: int = PARTITIONS,
-) -> "Callable[[Callable[[ScenarioContext], Awaitable[None]]], Callable[[ScenarioContext], Awaitable[None]]]":
+) -> Callable[
+    [Callable[[ScenarioContext], Awaitable[None]]], Callable[[ScenarioContext], Awaitable[None]]
+]:
     """Return a decorator that registers a scenario that must detect each of the named mutations."""
 
     def register(
-        script: "Callable[[ScenarioContext], Awaitable[None]]",
-    ) -> "Callable[[ScenarioContext], Awaitable[None]]":
+        script: Callable[[ScenarioContext], Awaitable[None]],
+    ) -> Callable[[ScenarioContext], Awaitable[None]]:
         name: str = script.__name__
         scheme = Scheme(k, m, STRIPE_SIZE_BYTES)
         SCENARIOS[name] = Scenario(
@@ -130,7 +132,7 @@ def scenario(
 class ScenarioContext:
     """A scenario's handle on the simulated cluster."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self.world = world
         self.operator = EtcdClient(world.etcd, world.process("operator"))
         self._clients = 0
@@ -146,7 +148,7 @@ class ScenarioContext:
             client.uses_gateway = {f"gateway{gateway}"}.__contains__
         return client
 
-    def gateway(self, number: int) -> "SimGateway":
+    def gateway(self, number: int) -> SimGateway:
         """Return the current instance of a gateway."""
         return self.world.gateways[number]
 
@@ -161,7 +163,7 @@ class ScenarioContext:
         assert clients is not None
         return clients.metadata
 
-    def start(self, work: Awaitable[T]) -> "asyncio.Future[T]":
+    def start(self, work: Awaitable[T]) -> asyncio.Future[T]:
         """Run `work` in the background."""
         return asyncio.ensure_future(work)
 

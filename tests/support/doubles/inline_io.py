@@ -28,7 +28,7 @@ class InlineFlusher:
 class InlineBlockingExecutor:
     """Runs blocking calls synchronously in the caller's thread."""
 
-    def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":
+    def __call__(self, work: Callable[[], T]) -> asyncio.Future[T]:
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         try:
             future.set_result(work())

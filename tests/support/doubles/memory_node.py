@@ -82,10 +82,10 @@ class MemoryNode:
         self.calls: list[str] = []
         self._tokens = 0
 
-    def as_probe(self) -> "MemoryNode":
+    def as_probe(self) -> MemoryNode:
         return self
 
-    def at_priority(self, priority: int) -> "MemoryNode":
+    def at_priority(self, priority: int) -> MemoryNode:
         return self
 
     def _called(self, name: str) -> None:

@@ -3,7 +3,6 @@
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 from lxml import etree
@@ -38,7 +37,6 @@ from tests.support.doubles.s3_requests import request_of
 
 ROWS: dict[str, Operation] = {row.name: row for row in OPERATIONS}
 STRIPE = 64 << 10
-T = TypeVar("T")
 
 
 class Service:

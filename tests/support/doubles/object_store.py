@@ -117,7 +117,7 @@ class Fixture:
             buffers=buffers,
         )
 
-    def drive(self, drive_id: DriveId) -> "object":
+    def drive(self, drive_id: DriveId) -> object:
         return next(n.drives[drive_id] for n in self.nodes.values() if drive_id in n.drives)
 
     def all_drives(self) -> list[DriveId]:

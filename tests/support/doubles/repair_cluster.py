@@ -28,7 +28,7 @@ STRIPE = 4096
 
 
 class _SettableRoster(SingleKeeperRoster):
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
 
     async def refresh(self) -> Assignment:
@@ -107,7 +107,7 @@ class Cluster:
 
     def new_keeper(
         self, objects: Any = None, roles: RepairCoordination | None = None
-    ) -> "SteppedRepair":
+    ) -> SteppedRepair:
         """Create the repair jobs of a keeper. By default it is the only one, in `self.term`."""
         roles = roles or RepairCoordination(_SettableRoster(self))
         return SteppedRepair(

@@ -112,7 +112,7 @@ class ReplicatedBucket:
         )
         self.duty = Replicator(context, lambda remote, _: stores[remote.name])
 
-    async def ready(self, rule: ReplicationRule | None = RULE) -> "ReplicatedBucket":
+    async def ready(self, rule: ReplicationRule | None = RULE) -> ReplicatedBucket:
         await self.rig.ready()
         for name in ("far", "other"):
             await self.rig.metadata.remotes.create(name, f"http://{name}", "AKIA", "secret")

@@ -30,7 +30,7 @@ class Listener:
         self.connections += 1
         try:
             await self._serve(reader, writer)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         finally:
             self.open -= 1

@@ -202,7 +202,7 @@ def test_later_versions_may_append_to_the_map() -> None:
     balanced = dataclasses.replace(cluster(), stored_format=0)
     pulls, fields = msgspec.msgpack.decode(balanced.encode()[1:])
     fields[3] = [[*drive, False, "", 1.0, None, "later"] for drive in fields[3]]
-    appended = [*fields, [], [], {}, [], 0, [], {"later": 1}]
+    appended: list[object] = [*fields, [], [], {}, [], 0, [], {"later": 1}]
     later = b"\3" + msgspec.msgpack.encode([pulls, appended, {"later": 1}])
     assert ClusterMap.decode(later) == balanced
     later = b"\1" + msgspec.msgpack.encode(appended)

@@ -118,7 +118,7 @@ class CatchUp:
         self._is_store_busy = False
 
     @classmethod
-    async def begin(cls, context: CatchUpContext, view: PlacementView) -> "CatchUp | None":
+    async def begin(cls, context: CatchUpContext, view: PlacementView) -> CatchUp | None:
         """Take a shard scan's first checkpoint, or return None if the drives do not allow one.
 
         Call this after the damage marks were deleted, and before the first record is read.
@@ -140,7 +140,7 @@ class CatchUp:
         return catch_up
 
     @classmethod
-    async def resume(cls, context: CatchUpContext) -> "CatchUp | None":
+    async def resume(cls, context: CatchUpContext) -> CatchUp | None:
         """Continue from an earlier leader's checkpoint, or return None if there is none."""
         if (checkpoint := (await _read_state(context.metastore)).checkpoint) is None:
             return None
@@ -379,7 +379,7 @@ async def _read_histories(
         try:
             async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):
                 reports = await nodes[name].reports() if name in nodes else ()
-        except (PeerUnavailable, TimeoutError):
+        except PeerUnavailable, TimeoutError:
             return  # its drives count as absent
         for report in reports:
             is_own = report.drive in view.live and view.drives_by_id[report.drive].node == name

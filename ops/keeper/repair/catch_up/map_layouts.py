@@ -25,6 +25,6 @@ async def is_layout_unchanged_since(metastore: Metastore, epoch: int, cluster: C
         try:
             if found is None or ClusterMap.decode(found.value).encode_layout() != layout:
                 return False
-        except (ValueError, MetadataFormatTooNew):
+        except ValueError, MetadataFormatTooNew:
             return False  # a damaged map proves nothing
     return True

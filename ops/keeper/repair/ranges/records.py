@@ -7,7 +7,6 @@ import logging
 from collections import defaultdict
 from collections.abc import Mapping
 from functools import partial
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -33,7 +32,6 @@ from placement.metastore.pages import has_keys
 REQUEST_PREFIX = keys.REPAIR + b"request/"
 _PROGRESS_PREFIX = keys.REPAIR + b"range/"
 
-R = TypeVar("R", bound=Record)
 log = logging.getLogger("ostraka.keeper.repair")
 
 
@@ -126,6 +124,6 @@ async def _read_range_records(
     return (await metastore.range(Range(start, end))).kvs
 
 
-def _decode_or_default(kv: KeyValue, default: R) -> R:
+def _decode_or_default[R: Record](kv: KeyValue, default: R) -> R:
     message = "range %d is listed again, because its record is damaged: %s"
     return try_decode(type(default), kv, partial(log.warning, message, kv.key[-1])) or default

@@ -124,7 +124,7 @@ async def test_a_map_that_was_read_slowly_does_not_replace_a_newer_one() -> None
 class IncompatibleConnection:
     """A connection to a node of another version, whose responses cannot be decoded."""
 
-    def call(self, verb: int, *_: object, **options: object) -> "asyncio.Future[Reply]":
+    def call(self, verb: int, *_: object, **options: object) -> asyncio.Future[Reply]:
         response: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
         response.set_result(Reply(memoryview(b"\x09"), memoryview(b"")))
         return response

@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 import uvloop
@@ -27,7 +27,6 @@ CREDENTIALS = SigningCredentials("AKIA", "olive-secret", "us-east-1")
 Script = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
-T = TypeVar("T")
 LOOPS: list[Callable[[], asyncio.AbstractEventLoop]] = [uvloop.new_event_loop]
 
 
@@ -47,7 +46,7 @@ def trusted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLContext:
     return context
 
 
-def run_on_loop(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_on_loop[T](coroutine: Coroutine[Any, Any, T]) -> T:
     with asyncio.Runner(loop_factory=LOOPS[0]) as runner:
         return runner.run(coroutine)
 

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 import uvloop
@@ -15,7 +15,6 @@ from tests.support.waiting import eventually_async
 TAKEN = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 
-T = TypeVar("T")
 LOOPS: list[Callable[[], asyncio.AbstractEventLoop]] = [uvloop.new_event_loop]
 
 
@@ -25,7 +24,7 @@ def loop_kind(request: pytest.FixtureRequest) -> None:
     LOOPS[0] = request.param
 
 
-def run_on_loop(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_on_loop[T](coroutine: Coroutine[Any, Any, T]) -> T:
     with asyncio.Runner(loop_factory=LOOPS[0]) as runner:
         return runner.run(coroutine)
 
@@ -50,7 +49,7 @@ class Server:
                     await asyncio.sleep(self.pause_seconds)
                 if self.closes:
                     return
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         finally:
             writer.close()

@@ -37,7 +37,7 @@ def document(*principals: str) -> bytes:
 class World(Rig):
     """An account, its users, and policies that name them."""
 
-    async def begin(self) -> "World":
+    async def begin(self) -> World:
         self.account = (await self.metadata.accounts.create("alice")).record.account_id
         self.identities = self.metadata.identities
         return self

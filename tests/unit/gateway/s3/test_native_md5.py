@@ -51,7 +51,7 @@ class CheckedHasher:
         self._unit = rng.choice((1, 64))  # the hashes share a loop only if chunks are whole blocks
         self._expected = b""
 
-    def next_update(self, size_max: int) -> tuple["Hasher", memoryview, tuple[int, ...]]:
+    def next_update(self, size_max: int) -> tuple[Hasher, memoryview, tuple[int, ...]]:
         rng, unit = self._rng, self._unit
         piece = DATA[rng.randrange(100) :][: rng.randrange(size_max) // unit * unit]
         offsets = range(unit, len(piece) + 1, unit) if self._has_sha256 else range(0)

@@ -26,7 +26,7 @@ class FloodedStore:
         self._flood_requests = 0
         self._is_flooding = True
 
-    async def __aenter__(self) -> "FloodedStore":
+    async def __aenter__(self) -> FloodedStore:
         self._flood = asyncio.gather(*(self._repeat(number % 2) for number in range(500)))
         return self
 

@@ -30,7 +30,11 @@ UNSAFE = "PostgreSQL has fsync off, so a power cut can lose writes: set fsync = 
 
 
 def writer(keeper="k1", *, problem="", is_active=False, url=URL, **statistics):
-    known = {"standbys": 2, "requires_standby": True, "connections_max": 100} | statistics
+    known: dict[str, Any] = {
+        "standbys": 2,
+        "requires_standby": True,
+        "connections_max": 100,
+    } | statistics
     return WriterReport(
         keeper=keeper,
         database=url,

@@ -161,7 +161,7 @@ def test_tolerance_bound_for_large_maps_is_never_too_high():
         ).map
         offline = frozenset(d.drive_id for d in chance.sample(now.drives, chance.randint(0, 3)))
         bound, exact = worst_case_margins(now.drives, now.scheme, offline), margins_of(now, offline)
-        assert all(map(int.__le__, bound, exact)), (sizes, bound, exact)
+        assert all(map(int.__le__, bound, exact, strict=False)), (sizes, bound, exact)
 
 
 def test_a_thousand_drives_are_assessed_quickly():

@@ -30,7 +30,7 @@ def settled(machines, *, keeper=None, **more):
     runs = {drive.node: b"\x01" for drive in inputs.map.drives}
     return replace(
         inputs,
-        keeper=KeeperFindings(**{"scanned_runs": runs} | (keeper or {})),
+        keeper=replace(KeeperFindings(scanned_runs=runs), **keeper or {}),
         node_runs=NodeProcessIds(runs),
         traffic=dict.fromkeys(runs, QUIET),
     )

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import TypeVar
 
 import msgspec
 import pytest
@@ -41,8 +40,6 @@ from tests.sim.loop import Process, VirtualLoop
 from tests.support.doubles.membership import DRIVE, drive, node
 from tests.support.doubles.memory_metastore import MemoryMetastore
 from tests.support.waiting import eventually_async
-
-T = TypeVar("T")
 
 
 def test_records_round_trip_and_invalid_records_are_rejected() -> None:

@@ -10,7 +10,7 @@ import tracemalloc
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 import uvloop
@@ -37,7 +37,6 @@ from placement.rpc.handshake import Handshake
 from placement.rpc.server import Request, RpcServer
 from tests.support.waiting import eventually_async
 
-T = TypeVar("T")
 ECHO, SLOW, FAIL, RAISE, COUNT, NEVER, TASK = range(1, 8)
 
 
@@ -50,7 +49,7 @@ def loop_kind(request: pytest.FixtureRequest) -> None:
     LOOPS[0] = request.param
 
 
-def run(scenario: Coroutine[Any, Any, T]) -> T:
+def run[T](scenario: Coroutine[Any, Any, T]) -> T:
     with asyncio.Runner(loop_factory=LOOPS[0]) as runner:
         return runner.run(scenario)
 

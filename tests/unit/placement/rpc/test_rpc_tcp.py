@@ -9,7 +9,7 @@ import sys
 from collections.abc import Coroutine
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 import uvloop
@@ -48,13 +48,12 @@ from tests.support.doubles.certificates import certificate_for_loopback
 from tests.support.signals import suspend
 from tests.support.waiting import eventually_async
 
-T = TypeVar("T")
 KEY = ClusterKey(bytes(range(32)))
 OTHER_KEY = ClusterKey(bytes(32))
 ECHO, NEVER = 1, 2
 
 
-def run(scenario: Coroutine[Any, Any, T]) -> T:
+def run[T](scenario: Coroutine[Any, Any, T]) -> T:
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(scenario)
 

@@ -152,7 +152,7 @@ DISK_BYTES_PER_SECOND = 150e6
 class BackgroundCountOffload(InlineBlockingExecutor):
     """Runs work in the calling thread, whose reads are counted, except for background counting."""
 
-    def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":
+    def __call__(self, work: Callable[[], T]) -> asyncio.Future[T]:
         if "ShardCount" in work.__qualname__:
             return asyncio.get_running_loop().run_in_executor(None, work)
         return super().__call__(work)

@@ -109,7 +109,7 @@ async def test_full_drive_releases_its_reserve_and_still_deletes(
 ) -> None:
     files, reserve = Drive1Space(), tmp_path / "drive1" / RESERVE_NAME
 
-    def opened() -> "asyncio.Task[Node]":
+    def opened() -> asyncio.Task[Node]:
         config = node_config(tmp_path, drives=1)
         return asyncio.create_task(
             Node.open(config, files, SystemClock(), SystemRandomness(), runs_maintenance=False)

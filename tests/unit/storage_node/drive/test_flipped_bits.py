@@ -70,7 +70,7 @@ class Store:
         self.refs: dict[bytes, BlobRef] = {}
 
     @asynccontextmanager
-    async def opened(self) -> "AsyncIterator[RunningStore]":
+    async def opened(self) -> AsyncIterator[RunningStore]:
         config = node_config(self.directory, 6, self.drives or None)
         node = await Node.open(config, UnflushedFiles(), self.clock, SystemRandomness())
         server = RpcServer(build_node_rpc_handlers(node), name="node")

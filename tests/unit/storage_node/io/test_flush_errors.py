@@ -32,7 +32,7 @@ def test_an_error_from_the_kernel_fails_the_flush(tmp_path: Path) -> None:
     async def flush_errors(file: int) -> list[OSError | None]:
         try:
             flusher = AioFlusher(asyncio.get_running_loop(), ThreadFlusher(OsFileLayer()))
-        except (OSError, ImportError):
+        except OSError, ImportError:
             pytest.skip(MachineLimit.NO_AIO)
         operation = flusher._operation
         failing: Any = SimpleNamespace(fdsync=lambda fd: operation.write(b"x", fd, 1 << 62))

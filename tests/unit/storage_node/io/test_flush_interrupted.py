@@ -34,7 +34,7 @@ async def test_interrupted_system_call_is_retried(tmp_path: Path) -> None:
     loop = asyncio.get_running_loop()
     try:
         flusher = AioFlusher(loop, ThreadFlusher(OsFileLayer()))
-    except (OSError, ImportError):
+    except OSError, ImportError:
         pytest.skip(MachineLimit.NO_AIO)
     context = Interrupted(flusher._context, times=2)
     flusher._context = context

@@ -52,7 +52,7 @@ def drive(drive_id: DriveId, name: str) -> DriveRecord:
 class Rig:
     """Three nodes with one drive each."""
 
-    async def open(self) -> "Rig":
+    async def open(self) -> Rig:
         self.clock = SystemClock()
         self.metastore = MemoryMetastore(self.clock)
         self.ports = {f"n{i}": MemoryNode([IDS[i]]) for i in range(3)}

@@ -70,7 +70,7 @@ def test_exactly_one_racing_creation_wins(seed: int, lost: float) -> None:
     async def attempt() -> bytes | None:
         try:
             return (await rig.gateway().create_bucket("new", OWNER, REGION)).bucket_id
-        except (BucketAlreadyOwned, OutcomeUnknown):
+        except BucketAlreadyOwned, OutcomeUnknown:
             return None
 
     async def main() -> None:
@@ -165,7 +165,7 @@ def test_deleting_a_bucket_and_writing_into_it_do_not_both_succeed(seed: int, lo
     async def delete() -> bool | None:
         try:
             await rig.gateway().delete_bucket("bucket", OWNER)
-        except (BucketNotEmpty, BucketBusy):
+        except BucketNotEmpty, BucketBusy:
             return False
         except OutcomeUnknown:
             return None

@@ -29,7 +29,7 @@ class World(Rig):
 
     account = ""
 
-    async def begin(self) -> "World":
+    async def begin(self) -> World:
         lost, self.faulty.lost_responses = self.faulty.lost_responses, 0.0
         created = await self.metadata.accounts.create("alice")
         self.account = created.record.account_id

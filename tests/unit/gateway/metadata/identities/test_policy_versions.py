@@ -123,7 +123,7 @@ def test_legacy_policy_record_has_one_version() -> None:
 class World(Rig):
     """An account with a user and a policy that allows everything."""
 
-    async def begin(self) -> "World":
+    async def begin(self) -> World:
         lost, self.faulty.lost_responses = self.faulty.lost_responses, 0.0
         self.account = (await self.metadata.accounts.create("alice")).record.account_id
         self.identities = self.metadata.identities

@@ -31,7 +31,6 @@ from tests.support.doubles.multipart_service import (
     BODIES,
     STRIPE,
     Service,
-    T,
     refused,
     service,
     text_of,
@@ -108,7 +107,7 @@ async def test_concurrent_completions_all_succeed_with_one_object(service: Servi
 async def test_completion_survives_lost_responses(service: Service) -> None:
     """A client that retries until it gets a response gets its object, and nothing leaks."""
 
-    async def retry(call: Callable[[], Awaitable[T]]) -> T:
+    async def retry[T](call: Callable[[], Awaitable[T]]) -> T:
         while True:
             try:
                 return await call()

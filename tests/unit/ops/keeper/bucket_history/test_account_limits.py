@@ -27,7 +27,7 @@ WEEK = 7 * DAY
 class Account(DefaultStore):
     """An account with a week of history, whose size the test dictates."""
 
-    async def prepare(self, **settings) -> "Account":
+    async def prepare(self, **settings) -> Account:
         await self.create()
         await self.configure(default_keep_seconds=WEEK, **settings)
         self.entry = await self.metadata.create_bucket("weekly", OWNER, "us-east-1")

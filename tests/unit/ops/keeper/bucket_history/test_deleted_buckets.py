@@ -47,7 +47,7 @@ FAMILIES = (
 
 
 class DefaultStore(Store):
-    async def create(self, versioning: str = "", bucket_id: bytes = b"") -> "DefaultStore":
+    async def create(self, versioning: str = "", bucket_id: bytes = b"") -> DefaultStore:
         await self.configure(default_keep_seconds=DAY)
         with pytest.MonkeyPatch.context() as patch:
             await self.metadata.accounts.ensure_root("AKIAROOT", "root-secret")

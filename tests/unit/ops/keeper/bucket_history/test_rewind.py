@@ -73,7 +73,7 @@ def in_event_loop(test):
 class Store(HistoryRig):
     """A bucket with history, with the admin API's service and the keeper's job."""
 
-    async def open(self, versioning: str = "", **settings) -> "Store":
+    async def open(self, versioning: str = "", **settings) -> Store:
         await self.start(versioning)
         await self.change(**settings)
         self.service = RewindService(self.metadata, self.clock)

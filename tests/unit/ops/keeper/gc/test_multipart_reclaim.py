@@ -57,7 +57,7 @@ class Case:
     upload_id: bytes
 
     @classmethod
-    async def begin(cls, seed: int = 0, *, lost_responses: float = 0.0) -> "Case":
+    async def begin(cls, seed: int = 0, *, lost_responses: float = 0.0) -> Case:
         rig = Rig(seed, lost_responses=lost_responses)
         await rig.ready()
         lost, rig.faulty.lost_responses = rig.faulty.lost_responses, 0.0

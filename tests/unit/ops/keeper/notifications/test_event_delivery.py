@@ -373,7 +373,7 @@ async def test_every_committed_change_has_exactly_one_event(seed: int) -> None:
                 await metadata.commits.delete(
                     entry, key, previous=previous, cause=EventCause("ObjectRemoved")
                 )
-            except (MetadataError, OutcomeUnknown):
+            except MetadataError, OutcomeUnknown:
                 continue
 
     await asyncio.gather(gateway(), gateway())

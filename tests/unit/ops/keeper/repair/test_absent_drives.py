@@ -3,7 +3,7 @@
 import asyncio
 import time
 from types import SimpleNamespace
-from typing import TypeVar, cast
+from typing import cast
 from unittest.mock import AsyncMock, MagicMock
 
 import pytest
@@ -41,8 +41,6 @@ from placement.schemes import Scheme
 from storage_node.interface import DriveCondition, DriveReport, NodeInterface
 from tests.support.doubles.fake_clock import FakeClock
 from tests.support.doubles.memory_metastore import MemoryMetastore
-
-T = TypeVar("T")
 
 
 def record(number: int, condition: str = "up") -> DriveRecord:
@@ -84,7 +82,7 @@ class Rig:
         view = MembershipView(self.metastore, self.clock)
         self.departures = OfflineDriveMonitor(self.metastore, self.maps, view, self.clock, 10.0)
 
-    async def open(self, count: int = 7) -> "Rig":
+    async def open(self, count: int = 7) -> Rig:
         first = first_map([record(i) for i in range(count)], Scheme(4, 2), 16)
         assert await self.maps.replace(first, 0)
         for i in range(count):
