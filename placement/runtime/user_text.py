@@ -11,6 +11,8 @@ from enum import Enum
 from typing import Any, Final
 
 JSON_DEPTH_MAX: Final = 64
+_REQUEST_DEPTH_MAX: Final = 2 * JSON_DEPTH_MAX
+"""A request may wrap a document that has the maximum depth."""
 _NUMBER_LENGTH_MAX: Final = 100
 _BOM: Final = "\ufeff"
 _ENCODINGS_BY_BOM: Final = (
@@ -117,6 +119,19 @@ def parse_json(text: str, *, allow_duplicate_keys: bool = False) -> Any:
         raise TextError(TextErrorCause.TOO_DEEP) from None
     _check_tokens(text, allow_duplicate_keys)
     return document
+
+
+def is_nested_too_deeply(document: object) -> bool:
+    """Return whether a request's parsed JSON could overflow the stack of recursive functions."""
+    level = [document]
+    for _ in range(_REQUEST_DEPTH_MAX):
+        containers = [each for each in level if isinstance(each, dict | list)]
+        level = [
+            v for each in containers for v in (each.values() if isinstance(each, dict) else each)
+        ]
+        if not level:
+            return False
+    return True
 
 
 def _detect_encoding(data: bytes) -> str:

@@ -33,7 +33,7 @@ from gateway.minio.admin.import_items import (
     may_be_same_source,
 )
 from gateway.minio.admin.ldap import administer_directory
-from gateway.minio.admin.request import MinioAdminRequest, invalid_input
+from gateway.minio.admin.request import MinioAdminRequest, invalid_input, require_shallow
 from gateway.minio.admin.service_accounts import with_policy
 
 _ENTITY_KINDS = {IdentityKind.POLICY: POLICY, IdentityKind.GROUP: GROUP, IdentityKind.USER: USER}
@@ -89,6 +89,7 @@ async def import_identity(caller: MinioCaller, request: MinioAdminRequest) -> An
         item = msgspec.json.decode(request.body, type=ImportItem)
     except (ValueError, RecursionError) as error:
         raise invalid_input(f"The request body is invalid: {error}.") from None
+    require_shallow(item.document)
     importer = _IdentityImporter(
         caller, item, origin, dry_run=request.query.get("dry-run") == "true"
     )

@@ -7,6 +7,7 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from gateway.domain.identity.iam import IamError, IamErrorCode
+from placement.runtime.user_text import is_nested_too_deeply
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +38,14 @@ class MinioAdminRequest:
             parsed = None
         if not isinstance(parsed, dict):
             raise invalid_input("The request body must be a JSON object.")
+        require_shallow(parsed)
         return parsed
+
+
+def require_shallow(document: object) -> None:
+    """Raise InvalidInput if parsed JSON is nested too deeply to be processed."""
+    if is_nested_too_deeply(document):
+        raise invalid_input("The request body is nested too deeply.")
 
 
 def optional_text(body: Mapping[str, Any], name: str) -> str:

@@ -1,10 +1,12 @@
 """MinIO's admin API fails with the same codes in Ostraka as in the real MinIO."""
 
+import json
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from gateway.minio.admin.import_items import IMPORT_PATH
 from tests.support.minio_admin import AdminApi, allow, policy
 from tests.support.minio_process import minio_server, needs_minio
 from tests.support.store_process import StoreProcess
@@ -62,6 +64,16 @@ def test_errors_have_minios_codes(store: StoreProcess, account: dict[str, str]) 
     # Only later releases of MinIO than the one below have this request.
     error = admin.error("GET", "info-access-key", accessKey="ghost")
     assert error.startswith("XMinioAdminNoSuchAccessKey:")
+
+
+def test_a_deeply_nested_policy_is_rejected_before_it_is_processed(store, account):
+    admin = AdminApi(store.endpoint, account["access_key"], account["secret_key"])
+    nested = json.loads("[" * 500 + "]" * 500)
+    for path, document in (
+        ("add-service-account", {"policy": nested}),
+        (IMPORT_PATH, {"kind": "policy", "name": "deep", "document": {"Statement": nested}}),
+    ):
+        assert "nested too deeply" in admin.error("PUT", path, document, origin="minio"), path
 
 
 @pytest.mark.soak
