@@ -30,9 +30,9 @@ from ops.admin.api.rejections import translate_errors
 from ops.admin.api.root_keys import RootKeyCache
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.errors import AdminError, ErrorResponse
+from placement.runtime.user_text import is_nested_too_deeply
 
 JSON: Final = "application/json"
-_BODY_DEPTH_MAX: Final = 128
 _LARGE_BODY_BYTES_MAX: Final = {"/api/v1/settings-restore": 512 << 20}
 _PATHS_SERVED_IN_OUTAGE: Final = ("/api/v1/status", "/api/v1/doctor")
 """The routes that accept root's cached access keys while the metadata is unavailable."""
@@ -95,10 +95,15 @@ def audited[Endpoint](endpoint: Endpoint) -> Endpoint:
     return endpoint
 
 
+def _routed_method(request: Request) -> str:
+    """Return the method of a request's route. FastAPI serves HEAD with the route for GET."""
+    return "GET" if request.method == "HEAD" else request.method
+
+
 def is_audited(request: Request) -> bool:
     """Return whether a request that has been routed belongs in the audit log."""
     endpoint = request.scope.get("endpoint")
-    return request.method != "GET" or (
+    return _routed_method(request) != "GET" or (
         endpoint is not None and inspect.unwrap(endpoint) in _audited_reads
     )
 
@@ -141,29 +146,20 @@ class SignedRoute(APIRoute):
             request.state.identity = format_audited_entities(body)
             require_signed_body(signed_sha256, body)
             request.state.caller, request.state.requester = caller, caller.name
-            if not is_administrator and (request.method, self.path) not in OBSERVER_ROUTES:
+            if not is_administrator and (_routed_method(request), self.path) not in OBSERVER_ROUTES:
                 raise observer_denied()
-            if self.body_field is not None and _is_nested_too_deeply(body):
+            if self.body_field is not None and _is_body_too_deep(body):
                 raise HTTPException(400, "The body is nested too deeply.")
             return await handle(replay_body(request, body))
 
         return handle_signed
 
 
-def _is_nested_too_deeply(body: bytes) -> bool:
-    """Return whether a body is JSON that can be parsed, but would overflow recursive functions."""
+def _is_body_too_deep(body: bytes) -> bool:
     try:
-        level = [json.loads(body)]
+        return is_nested_too_deeply(json.loads(body))
     except ValueError, RecursionError:
         return False  # FastAPI reports these errors
-    for _ in range(_BODY_DEPTH_MAX):
-        containers = [each for each in level if isinstance(each, dict | list)]
-        level = [
-            v for each in containers for v in (each.values() if isinstance(each, dict) else each)
-        ]
-        if not level:
-            return False
-    return True
 
 
 def signed_router(tag: str) -> APIRouter:

@@ -277,14 +277,25 @@ def test_a_copy_of_the_metadata_is_audited_unlike_other_reads(store, audit_log, 
     other = create_administrator(store, f"{name}-other")
     # A new store has no copy yet.
     eventually(lambda: send_as(store, other, "GET", "/api/v1/metadata-copy").is_success, 60)
-    for path in ("status", "metadata-copy"):
-        send_as(store, key, "GET", f"/api/v1/{path}").raise_for_status()
+    for method, path in itertools.product(("HEAD", "GET"), ("status", "metadata-copy")):
+        send_as(store, key, method, f"/api/v1/{path}").raise_for_status()
 
     def audited():
         lines = read_lines(audit_log)
         return [each["operation"] for each in lines if each.get("requester", "").endswith(name)]
 
-    eventually(lambda: audited() == ["GET /api/v1/metadata-copy"], 15)
+    eventually(lambda: audited() == ["HEAD /api/v1/metadata-copy", "GET /api/v1/metadata-copy"], 15)
+
+
+def test_observers_may_send_head_only_where_they_may_send_get(store, observer):
+    assert send_as(store, observer, "HEAD", "/api/v1/status").status_code == 200
+    assert send_as(store, observer, "HEAD", "/api/v1/metadata-copy").status_code == 403
+
+
+def test_a_part_of_the_metadata_with_an_impossible_number_is_rejected(store):
+    for query in ("number=-1&part=0", f"number=1&part={1 << 32}"):
+        response = send_as(store, store.credentials, "GET", f"/api/v1/metadata-copy-part?{query}")
+        assert response.status_code == 422, query
 
 
 def test_every_route_is_denied_to_observers_or_shows_them_no_secret(store, observer):
