@@ -21,6 +21,14 @@ _ARCHIVE_HEADERS: Final = (
     *("x-amz-sdk-checksum-algorithm", SNOWBALL_HEADER, _OPTION_PREFIX),
 )
 """Prefixes of the headers that describe the archive, and that its entries do not inherit."""
+_CONTENT_TYPES: Final = types_map | {
+    ".ai": "application/postscript",
+    ".avi": "video/x-msvideo",
+    ".wav": "audio/x-wav",
+    **dict.fromkeys((".dll", ".exe"), "application/octet-stream"),
+    **dict.fromkeys((".texi", ".texinfo"), "application/x-texinfo"),
+}
+"""Content types by extension. Python has renamed these types, but programs expect the old names."""
 _PAX_METADATA_PREFIX: Final = "minio.metadata."
 _PAX_VERSION_ID_KEY: Final = "minio.versionId"
 _ENTRY_HEADERS: Final = (
@@ -102,5 +110,5 @@ def build_entry_headers(entry: ArchiveEntry, options: SnowballOptions) -> dict[s
             raise not_implemented_header(name)
     if sum(len(name) + len(value) for name, value in own.items()) > _ENTRY_HEADERS_BYTES_MAX:
         raise invalid_request("The headers of an entry exceed 16 KiB.")
-    content_type = types_map.get(splitext(entry.path)[1].lower(), "")
+    content_type = _CONTENT_TYPES.get(splitext(entry.path)[1].lower(), "")
     return {"content-type": content_type, **options.headers, **own}

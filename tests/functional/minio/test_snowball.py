@@ -48,7 +48,7 @@ def test_minio_py_uploads_files(
     store: StoreProcess, s3: Any, bucket: str, compression: bool
 ) -> None:
     files = {f"notes/{n}.txt": b"%d" % n for n in range(70)}
-    files |= {"large": LARGE, "empty": b"", "Größe/" + "x" * 200: b"long name"}
+    files |= {"large": LARGE, "empty": b"", "Größe/" + "x" * 200: b"long name", "a.wav": b"1"}
     minio_client(store.endpoint, store.credentials).upload_snowball_objects(
         bucket,
         [
@@ -59,6 +59,7 @@ def test_minio_py_uploads_files(
     )
     assert contents(s3, bucket) == files
     assert s3.head_object(Bucket=bucket, Key="notes/1.txt")["ContentType"] == "text/plain"
+    assert s3.head_object(Bucket=bucket, Key="a.wav")["ContentType"] == "audio/x-wav"
 
 
 @needs_minio
