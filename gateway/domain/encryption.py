@@ -6,7 +6,6 @@ GetObject and UpdateObjectEncryption. The error messages are S3's.
 """
 
 import base64
-import binascii
 import hashlib
 import hmac
 import ipaddress
@@ -17,6 +16,8 @@ from enum import Enum
 from typing import Final
 
 import msgspec
+
+from placement.runtime.lenient_parsers import decode_base64
 
 ENCRYPTION_HEADER: Final = "x-amz-server-side-encryption"
 KEY_ID_HEADER: Final = "x-amz-server-side-encryption-aws-kms-key-id"
@@ -283,13 +284,13 @@ def parse_customer_key(headers: Mapping[str, str], prefix: str = "x-amz-") -> Cu
             names[2], "null", f"{subject} the client calculated MD5 of the secret key."
         )
     # Error responses never include a key, not even a malformed one.
-    key = _decode_base64(key_text)
+    key = _try_decode_base64(key_text)
     if key is None or len(key) != KEY_SIZE_BYTES:
         raise _invalid_argument(
             names[1], "", "The secret key was invalid for the specified algorithm."
         )
     digest = hashlib.md5(key, usedforsecurity=False).digest()
-    announced = _decode_base64(md5)
+    announced = _try_decode_base64(md5)
     if announced is None or not hmac.compare_digest(announced, digest):
         raise _invalid_argument(
             names[2],
@@ -420,7 +421,7 @@ def _parse_encryption_context(headers: Mapping[str, str]) -> str:
     text = headers.get(CONTEXT_HEADER)
     if text is None:
         return ""
-    decoded = _decode_base64(text) if len(text) <= CONTEXT_SIZE_BYTES_MAX else None
+    decoded = _try_decode_base64(text) if len(text) <= CONTEXT_SIZE_BYTES_MAX else None
     try:
         context = json.loads(decoded.decode()) if decoded is not None else None
     except ValueError, RecursionError:
@@ -435,10 +436,10 @@ def _parse_encryption_context(headers: Mapping[str, str]) -> str:
     return json.dumps(context, sort_keys=True, separators=(",", ":")) if context else ""
 
 
-def _decode_base64(text: str) -> bytes | None:
+def _try_decode_base64(text: str) -> bytes | None:
     try:
-        return base64.b64decode(text.strip(), validate=True)
-    except binascii.Error, ValueError:
+        return decode_base64(text.strip())
+    except ValueError:
         return None
 
 

@@ -1,7 +1,7 @@
 """Parses and formats header values: dates, ETags, ranges, content headers, user metadata."""
 
 import re
-from base64 import b64decode, b64encode
+from base64 import b64encode
 from binascii import a2b_qp
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from urllib.parse import unquote_plus
 
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
+from placement.runtime.lenient_parsers import decode_base64, parse_iso_time
 
 MAX_METADATA_BYTES: Final = 2048
 """Maximum total size of the names and values of user metadata.
@@ -108,7 +109,7 @@ def format_modified_time(milliseconds: int) -> str:
 def parse_iso8601(text: str) -> int | None:
     """Parse an ISO 8601 time with a zone into milliseconds since the epoch, or None if invalid."""
     try:
-        moment = datetime.fromisoformat(text.strip())
+        moment = parse_iso_time(text.strip())
         if moment.tzinfo is None:
             return None
         moment = moment.astimezone(UTC)
@@ -292,7 +293,7 @@ def decode_rfc2047(value: str) -> str | None:
     while word := _ENCODED_WORD.match(value, position):
         charset, encoding, data = word.groups()
         try:
-            raw = b64decode(data, validate=True) if encoding in "bB" else a2b_qp(data, header=True)
+            raw = decode_base64(data) if encoding in "bB" else a2b_qp(data, header=True)
             texts.append(raw.decode(charset))
         except LookupError, ValueError:
             return None

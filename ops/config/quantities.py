@@ -5,6 +5,8 @@ import re
 from datetime import UTC, date, datetime, time, timedelta
 from typing import Final
 
+from placement.runtime.lenient_parsers import parse_iso_time
+
 SECRET_LENGTH_MIN: Final = 8
 """The minimum length of a secret key or token. Shorter input is safe to quote in an error."""
 
@@ -86,7 +88,7 @@ def parse_deadline(text: str, now_seconds: float) -> datetime:
             )
         if _DATE_PATTERN.fullmatch(text):
             return datetime.combine(date.fromisoformat(text), time(23, 59, 59), UTC)
-        if (instant := datetime.fromisoformat(text)).tzinfo is not None:
+        if (instant := parse_iso_time(text)).tzinfo is not None:
             return instant.astimezone(UTC)
     raise ValueError(
         "give a date like 2027-01-31, a duration like 30d, or a date with a time and a time zone "

@@ -3,19 +3,17 @@
 Source: IAM User Guide, "IAM JSON policy elements: Condition operators".
 """
 
-import binascii
 import ipaddress
 import re
-from base64 import b64decode
 from collections.abc import Callable
-from datetime import UTC, datetime
+from datetime import UTC
 from functools import lru_cache
 from typing import Final, Protocol
 
 import msgspec
 
-from gateway.domain.policy.legacy_values import parse_legacy_time, remove_excess_padding
 from gateway.domain.policy.wildcards import Pattern, VariableLookup
+from placement.runtime.lenient_parsers import decode_base64, parse_iso_time
 
 
 class ValueMatcher(Protocol):
@@ -80,17 +78,10 @@ def _parse_time_cached(text: str) -> float:
     try:
         return parse_number(text)
     except ValueError:
-        parsed = _parse_iso_time(text)
+        parsed = parse_iso_time(text)
     if parsed.tzinfo is None:
         parsed = parsed.replace(tzinfo=UTC)
     return parsed.timestamp()
-
-
-def _parse_iso_time(text: str) -> datetime:
-    try:
-        return datetime.fromisoformat(text)
-    except ValueError:
-        return parse_legacy_time(text)
 
 
 def parse_boolean(text: str) -> bool:
@@ -99,13 +90,6 @@ def parse_boolean(text: str) -> bool:
     if lowered not in ("true", "false"):
         raise ValueError(f"not a boolean: {text}")
     return lowered == "true"
-
-
-def _parse_binary(text: str) -> bytes:
-    try:
-        return b64decode(remove_excess_padding(text), validate=True)
-    except binascii.Error as error:
-        raise ValueError(str(error)) from error
 
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
@@ -223,7 +207,7 @@ OPERATORS: Final[dict[str, ConditionOperator]] = {
     **_comparison_operators("Date", parse_time),
     "Bool": ConditionOperator(_value_parser(parse_boolean, lambda given, wanted: given == wanted)),
     "BinaryEquals": ConditionOperator(
-        _value_parser(_parse_binary, lambda given, wanted: given == wanted)
+        _value_parser(decode_base64, lambda given, wanted: given == wanted)
     ),
     "IpAddress": ConditionOperator(_value_parser(parse_network, _is_subnet)),
     "NotIpAddress": ConditionOperator(_value_parser(parse_network, _is_subnet), True),

@@ -4,7 +4,7 @@ The caller checks that the storage classes exist.
 """
 
 import re
-from datetime import UTC, datetime
+from datetime import UTC
 from typing import Any, Final
 
 from lxml import etree
@@ -22,6 +22,7 @@ from gateway.s3.elements import (
 from gateway.s3.errors import ErrorCode, S3Error, invalid_request, invalid_value
 from gateway.s3.headers import format_iso8601
 from gateway.s3.xml import element
+from placement.runtime.lenient_parsers import parse_iso_time
 
 LIFECYCLE_DOCUMENT_LIMIT_BYTES: Final = 2 << 20
 """Maximum size of a lifecycle configuration, enough for 1,000 rules."""
@@ -292,7 +293,7 @@ def _parse_midnight_ms(text: str) -> int:
     if "-" not in text:
         raise malformed_xml("Date must be in ISO 8601 format")
     try:
-        date = datetime.fromisoformat(text.replace("Z", "+00:00"))
+        date = parse_iso_time(text.replace("Z", "+00:00"))
         at = date if date.tzinfo else date.replace(tzinfo=UTC)
         seconds = at.timestamp()
     except (ValueError, OverflowError) as error:

@@ -1,15 +1,13 @@
 """Translates the Condition element and the policy variables of a MinIO statement."""
 
-import binascii
 import re
-from base64 import b64decode
 from collections.abc import Iterator
 from typing import Final
 
 from gateway.domain.policy.conditions import parse_condition_values
 from gateway.domain.policy.errors import MalformedPolicy
-from gateway.domain.policy.legacy_values import remove_excess_padding
 from gateway.domain.policy.wildcards import Pattern, resolve_no_variables
+from placement.runtime.lenient_parsers import decode_base64
 
 ConditionBlock = dict[str, dict[str, list[str]]]
 
@@ -114,6 +112,6 @@ def _translate_condition(
 
 def _decode_binary(value: str) -> str:
     try:
-        return b64decode(remove_excess_padding(value), validate=True).decode()
-    except binascii.Error, ValueError:
+        return decode_base64(value).decode()
+    except ValueError:
         raise MalformedPolicy("A value of BinaryEquals must be UTF-8 text in base64.") from None

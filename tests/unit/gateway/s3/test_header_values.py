@@ -73,6 +73,10 @@ def test_iso_dates_need_a_zone() -> None:
     assert parse_iso8601("0001-01-01T00:00:00+23:00") is None
 
 
+def test_iso_dates_may_have_a_colon_before_the_milliseconds() -> None:
+    assert parse_iso8601("1970-01-01T00:00:01:250Z") == 1250
+
+
 def test_entity_tags() -> None:
     assert parse_etags("*") == ETags(any=True)
     assert parse_etags('"a"') == ETags(False, ("a",))
@@ -252,6 +256,7 @@ def test_only_encoded_words_of_plain_text_are_stored_decoded() -> None:
         return user_metadata({"x-amz-meta-a": value, **more})[0][1]
 
     assert stored("=?UTF-8?Q?only_ascii?= =?utf-8?b?IQ==?=") == "only ascii!"
+    assert stored("=?utf-8?B?QUJD=?=") == "ABC"  # with excess padding
     for value in (
         *("=?UTF-8?B?R3LDtsOfZQ==?=", "=?UTF-8?Q?a=0D=0Ab:_c?=", "=?UTF-8?Q?_a?="),
         *("=?UTF-8?B?/w==?=", "=?UTF-8?B?A?=", "=?ISO-8859-99?Q?a?=", "=?UTF-8?Q?a?= b"),

@@ -277,3 +277,11 @@ def test_random_documents_raise_only_s3_errors(text: str, value: str) -> None:
     for document in (text.encode(), _document(text), _document(dated)):
         with contextlib.suppress(S3Error):
             parse_lifecycle(document)
+
+
+def test_a_date_may_have_a_colon_before_the_milliseconds() -> None:
+    def parse(date: str) -> object:
+        action = f"<Expiration><Date>{date}</Date></Expiration>"
+        return parse_lifecycle(_document(f"<ID>a</ID>{STATUS}{FILTER}{action}"))
+
+    assert parse("2040-01-01T00:00:00:000Z") == parse("2040-01-01T00:00:00Z")

@@ -1,9 +1,9 @@
-"""Condition values that earlier releases stored keep their meaning."""
+"""Values that earlier releases accepted keep their meaning."""
 
 import pytest
 
-from gateway.domain.policy.legacy_values import remove_excess_padding
 from gateway.domain.policy.operators import parse_time
+from placement.runtime.lenient_parsers import decode_base64, parse_iso_time
 
 
 @pytest.mark.parametrize(
@@ -29,6 +29,12 @@ def test_other_text_is_not_a_time(text):
         parse_time(text)
 
 
-@pytest.mark.parametrize(("stored", "valid"), [("YWJj=", "YWJj"), ("YQ==", "YQ=="), ("=", "=")])
-def test_only_padding_after_a_complete_group_is_removed(stored, valid):
-    assert remove_excess_padding(stored) == valid
+def test_a_malformed_time_without_a_zone_gets_none():
+    assert parse_iso_time("2030-01-01T10:20:30:250").tzinfo is None
+
+
+def test_only_padding_after_a_complete_group_is_ignored():
+    assert (decode_base64("YWJj="), decode_base64("YQ==")) == (b"abc", b"a")
+    for text in ("=", "YQ===", "YQ"):
+        with pytest.raises(ValueError, match=r"(?i)padding"):
+            decode_base64(text)

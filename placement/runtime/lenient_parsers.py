@@ -1,10 +1,11 @@
-"""Reads condition values that are slightly malformed, but that earlier releases accepted.
+"""Parses times and base64, including the slightly malformed values that earlier releases accepted.
 
-Those releases used the more lenient parsers of Python 3.11. A stored policy is parsed whenever it is
-loaded, and one that cannot be parsed denies everything, so its values must keep their meaning.
+Those releases used the more lenient parsers of Python 3.11. Programs may still send such values. They
+are also in stored policies, and a policy that cannot be parsed denies everything.
 """
 
 import re
+from base64 import b64decode
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from typing import Final
 
@@ -23,23 +24,28 @@ _CLOCK: Final = re.compile(
 """A fraction can follow any field, and always counts as a fraction of a second."""
 
 
-def parse_legacy_time(text: str) -> datetime:
-    """Parse a time such as `00:00:00:000Z`, `00:00:00 +01:00` or `00:00+00:99`, after its date.
+def parse_iso_time(text: str) -> datetime:
+    """Parse an ISO 8601 date, with an optional time and zone. Raises ValueError."""
+    try:
+        return datetime.fromisoformat(text)
+    except ValueError:
+        return _parse_malformed_time(text)
 
-    Raises ValueError.
-    """
+
+def decode_base64(text: str) -> bytes:
+    """Decode base64, ignoring any `=` that follows a complete group. Raises ValueError."""
+    data = text.rstrip("=")
+    return b64decode(data if data and len(data) % 4 == 0 else text, validate=True)
+
+
+def _parse_malformed_time(text: str) -> datetime:
+    """Parse a time such as `00:00:00:000Z`, `00:00:00 +01:00` or `00:00+00:99`, after its date."""
     if (found := _DATE_AND_TIME.fullmatch(text)) is None:
         raise ValueError(f"not a time: {text}")
     hours, minutes, seconds, microseconds = _split_clock(found["clock"], bool(found["zone"]))
-    zone = _parse_zone(found["zone"] or "Z")
+    zone = _parse_zone(found["zone"]) if found["zone"] else None
     clock = time(hours, minutes, seconds, microseconds, zone)
     return datetime.combine(date.fromisoformat(found["date"]), clock)
-
-
-def remove_excess_padding(text: str) -> str:
-    """Remove the `=` that follow a complete group of base64."""
-    data = text.rstrip("=")
-    return data if data and len(data) % 4 == 0 else text
 
 
 def _parse_zone(text: str) -> timezone:
