@@ -72,7 +72,12 @@ async def _lacks_rotation(clients: Clients, end: SnapshotPart) -> bool:
 
 
 async def read_snapshot_part(clients: Clients, number: int, part: int) -> SnapshotPartData:
-    (found,) = await clients.metastore.get_many([keys.snapshot_part_key(number, part)])
+    try:
+        key = keys.snapshot_part_key(number, part)
+    except OverflowError:
+        message, fields = "The number or the part is out of range.", "number, part"
+        raise AdminError(422, "InvalidInput", message, "invalid_fields", fields=fields) from None
+    (found,) = await clients.metastore.get_many([key])
     if found is None:
         raise AdminError(
             404,

@@ -1,9 +1,5 @@
 """Admin routes that report on a store: status, time, history, requests, shards and backups."""
 
-from typing import Annotated
-
-from fastapi import Query
-
 from gateway.http.request_watch import TraceFilter, TracePoll
 from ops.admin.api.routing import Backend, audited, signed_router
 from ops.admin.doctor import DoctorReport, applicable_checks, list_suggestions, run_checks
@@ -109,10 +105,6 @@ async def get_snapshot_index(backend: Backend) -> SnapshotIndex:
 
 @router.get("/metadata-copy-part")
 @audited
-async def get_snapshot_part(
-    backend: Backend,
-    number: Annotated[int, Query(ge=0, lt=1 << 63)],
-    part: Annotated[int, Query(ge=0, lt=1 << 32)],
-) -> SnapshotPartData:
+async def get_snapshot_part(backend: Backend, number: int, part: int) -> SnapshotPartData:
     """Return one part of a metadata snapshot."""
     return await read_snapshot_part(backend.clients, number, part)
