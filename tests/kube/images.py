@@ -2,8 +2,8 @@
 
 An Ostraka image is tagged with a hash of its sources, so an unchanged tree is not built again. With
 buildah nothing is pulled from a registry: the base image comes from debootstrap, its Python from
-conda-forge, and the images of etcd and Prometheus from programs on this machine. The image of
-PostgreSQL has Debian's package.
+Debian or conda-forge, and the images of etcd and Prometheus from programs on this machine. The image
+of PostgreSQL has Debian's package.
 """
 
 import hashlib
@@ -37,7 +37,18 @@ BUILD_SECONDS_MAX = 3600
 OSTRAKA_IMAGES_KEPT = 5
 DEBIAN_SUITE = "trixie"
 BASE_PACKAGES = "ca-certificates,netbase"
-PYTHON_DOCKERFILE = """
+DEBIAN_PYTHON = "3.13"
+"""The version of Python in `DEBIAN_SUITE`. Releases before 0.3.0 cannot use conda-forge's build of
+this version, because it lacks `os.memfd_create`."""
+DEBIAN_PYTHON_DOCKERFILE = """
+ARG BASE
+FROM ${BASE}
+RUN apt-get update -qq \\
+    && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends \\
+        python3-venv python-is-python3 libpython3-dev \\
+    && rm -rf /var/lib/apt/lists/* /var/cache/apt/*
+"""
+CONDA_PYTHON_DOCKERFILE = """
 ARG BASE
 FROM ${BASE}
 COPY python /opt/python
@@ -257,13 +268,16 @@ class OfflineBuilder(Builder):
         if image.archive.exists():
             return
         with self._build_context(image) as context:
-            run(
-                "micromamba", "create", "--yes", "--quiet", "--always-copy",
-                "--prefix", context / "python", "--relocate-prefix", "/opt/python",
-                "--override-channels", "--channel", "conda-forge", f"python={image.tag}",
-                timeout_seconds=BUILD_SECONDS_MAX,
-            )  # fmt: skip
-            (context / "Dockerfile").write_text(PYTHON_DOCKERFILE)
+            if image.tag == DEBIAN_PYTHON:
+                (context / "Dockerfile").write_text(DEBIAN_PYTHON_DOCKERFILE)
+            else:
+                run(
+                    "micromamba", "create", "--yes", "--quiet", "--always-copy",
+                    "--prefix", context / "python", "--relocate-prefix", "/opt/python",
+                    "--override-channels", "--channel", "conda-forge", f"python={image.tag}",
+                    timeout_seconds=BUILD_SECONDS_MAX,
+                )  # fmt: skip
+                (context / "Dockerfile").write_text(CONDA_PYTHON_DOCKERFILE)
             self._build(image, context)
 
     def _build(self, image: Image, context: Path) -> None:
