@@ -97,13 +97,14 @@ def moved_bytes(cluster: LocalCluster) -> int:
     return int(progress["moved_bytes"])
 
 
-def stored_bytes(s3: Any) -> int:
-    """Bytes of all shards: every object's size times what its scheme makes of it."""
-    total = 0.0
-    for page in s3.get_paginator("list_objects_v2").paginate(Bucket=BUCKET):
-        for item in page["Contents"]:
-            total += item["Size"] * (3 if item["Size"] <= 16 << 10 else 1.5)
-    return int(total)
+def shard_places(cluster: LocalCluster, keys: Sequence[str]) -> set[tuple[str, int, str, float]]:
+    """Return the blob, index, drive and approximate size in bytes of these objects' shards."""
+    return {
+        (blob.blob, shard.index, shard.drive, blob.size_bytes / int(blob.scheme.split("+")[0]))
+        for blobs in locate_all(cluster, keys).values()
+        for blob in blobs
+        for shard in blob.shards
+    }
 
 
 def states_of(cluster: LocalCluster) -> dict[str, Counter[str]]:
@@ -145,18 +146,22 @@ def test_a_node_is_lost_replaced_added_and_drained(six: LocalCluster) -> None:
     assert whole(six, some)
     print("replaced: every shard is back in its place")
 
-    stored, before = stored_bytes(s3), moved_bytes(six)
+    all_keys = [*keys, *lost.acknowledged]
+    places, before = shard_places(six, all_keys), moved_bytes(six)
     six.add_node(8, drives=2).await_output("ready ")
     eventually(lambda: states_of(six).get("host8") == Counter(new=2), 30)
     planned = six.admin("drive", "add", "--all")["moved_share"]
     eventually(lambda: settled(six), SETTLED_SECONDS)
     moved = moved_bytes(six) - before
-    share = moved / stored
+    arrived = shard_places(six, all_keys) - places
+    share = len(arrived) / len(places)
     print(
-        f"added a seventh: moved {moved / 1e6:.1f} of {stored / 1e6:.1f} MB, {share:.4f};"
+        f"added a seventh: moved {moved / 1e6:.2f} MB in {len(arrived)} shards, {share:.4f} of all;"
         f" planned {planned:.4f}; 1/7 is {1 / 7:.4f}, 1.3/7 {1.3 / 7:.4f}"
     )
-    # A seventh of these objects is what few objects of mixed sizes make of it by chance.
+    assert moved == pytest.approx(sum(size for *_, size in arrived), rel=0.05)
+    # The share counts shards, because one large object would decide a share of the bytes.
+    # The slack is four standard deviations.
     slack = 4 * 0.58 / OBJECTS**0.5
     assert (1 - slack) / 7 < share < max(1.3, 1 + slack) / 7
     assert whole(six, some)
