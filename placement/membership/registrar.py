@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 
 import msgspec
 
@@ -45,7 +45,7 @@ from placement.metastore.interface import (
 from placement.metastore.key_watch import KeyWatch
 from placement.metastore.writes import write_if_unchanged
 from placement.runtime.clock import Clock, pause_until_tick
-from placement.runtime.supervised_tasks import cancel_and_wait, wait_at_most
+from placement.runtime.supervised_tasks import cancel_and_wait, run_until_first_ends, wait_at_most
 
 LEASE_SECONDS = 10
 CONFLICT_REPORT_SECONDS = 15.0
@@ -100,20 +100,12 @@ class NodeRegistrar:
         Raise MembershipError or MetastoreUnavailable if an attempt fails.
         """
         self.update(drives)
-        self._changed.set()
-        report_at = self._clock.monotonic() + CONFLICT_REPORT_SECONDS
-        while self._changed.is_set():  # set again if a round could not write everything
-            self._changed.clear()
-            try:
-                await self._renew_lease_and_records()
-            except NameTaken as error:
-                if self._clock.monotonic() >= report_at:
-                    await self._publish_name_conflict(error.conflict)
-                await self._clock.sleep(_CONFLICT_POLL_SECONDS)
-                self._changed.set()
+        await self._run_with_renewals(self._register)
         if self._is_conflict_published:
             await self._metastore.txn(Txn((), (DeleteRange(conflict_key(self._node)),)))
-        self._task = asyncio.create_task(self._run(), name="membership")
+        self._task = asyncio.create_task(
+            self._run_with_renewals(self._stay_registered), name="membership"
+        )
         self._task.add_done_callback(self._on_task_done)
 
     def update(self, drives: Sequence[DriveRecord]) -> None:
@@ -155,18 +147,48 @@ class NodeRegistrar:
         if error is not None and not self.failed.done():
             self.failed.set_exception(error)
 
-    async def _run(self) -> None:
+    async def _run_with_renewals(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Renew the lease beside `work`, whose writes can take longer than the lease lasts."""
+        await run_until_first_ends(work(), self._keep_lease_alive())
+
+    async def _keep_lease_alive(self) -> None:
+        """Renew the lease forever. After a failure, request a round, which retries and logs.
+
+        Only a round may replace the lease: a record written without one would never expire.
+        """
+        while True:
+            await self._clock.sleep(self._pause_until_renewal())
+            if self._lease:
+                try:
+                    await self._metastore.lease_keep_alive(self._lease)
+                except LeaseNotFound, MetastoreUnavailable:
+                    self._changed.set()
+
+    def _pause_until_renewal(self) -> float:
+        return pause_until_tick(self._clock.monotonic(), self._lease_seconds / 3)
+
+    async def _register(self) -> None:
+        self._changed.set()
+        report_at = self._clock.monotonic() + CONFLICT_REPORT_SECONDS
+        while self._changed.is_set():  # set again if a round could not write everything
+            self._changed.clear()
+            try:
+                await self._renew_lease_and_records()
+            except NameTaken as error:
+                if self._clock.monotonic() >= report_at:
+                    await self._publish_name_conflict(error.conflict)
+                await self._clock.sleep(_CONFLICT_POLL_SECONDS)
+                self._changed.set()
+
+    async def _stay_registered(self) -> None:
         is_failing, checked_at = False, -math.inf
         while True:
-            await wait_at_most(
-                pause_until_tick(self._clock.monotonic(), self._lease_seconds / 3),
-                self._changed.wait(),
-            )
+            await wait_at_most(self._pause_until_renewal(), self._changed.wait())
             now = self._clock.monotonic()
             is_due = self._changed.is_set()
             self._changed.clear()
             try:
-                if is_due or not await self._renew_unchanged_lease(checked_at):
+                if is_due or not self._watch.can_skip_poll(checked_at):
                     await self._renew_lease_and_records()
                     checked_at = now
                 if is_failing:
@@ -181,14 +203,6 @@ class NodeRegistrar:
             except MembershipError as error:
                 self.failed.set_exception(error)
                 return
-
-    async def _renew_unchanged_lease(self, checked_at: float) -> bool:
-        """Renew the lease, or return False if the node's registration must be checked too."""
-        if self._watch.can_skip_poll(checked_at):
-            with contextlib.suppress(LeaseNotFound):
-                await self._metastore.lease_keep_alive(self._lease)
-                return True
-        return False
 
     async def _renew_lease_and_records(self) -> None:
         """Renew or replace the lease, then write any missing or outdated records."""

@@ -185,6 +185,52 @@ def test_leases_of_a_node_and_a_leader_are_renewed_without_a_gap() -> None:
         runner.run(scenario(Process(0, "node", loop)))
 
 
+class SlowMetastore(MemoryMetastore):
+    """A metastore that takes `delay_seconds` to handle each read, write or renewal."""
+
+    delay_seconds = 0
+
+    async def get_many(self, keys):
+        await asyncio.sleep(self.delay_seconds)
+        return await super().get_many(keys)
+
+    async def txn(self, txn):
+        await asyncio.sleep(self.delay_seconds)
+        return await super().txn(txn)
+
+    async def lease_keep_alive(self, lease):
+        await asyncio.sleep(self.delay_seconds)
+        return await super().lease_keep_alive(lease)
+
+
+@pytest.mark.parametrize("cause", ["start", "lost lease", "changed drives"])
+def test_node_stays_registered_when_its_writes_take_longer_than_its_lease(cause):
+    async def scenario(clock):
+        metastore = SlowMetastore(clock)
+        ids = [bytes([number]) * 16 for number in range(60)]
+        registrar = NodeRegistrar(metastore, node(), clock)
+        metastore.delay_seconds = 2 if cause == "start" else 0
+        async with asyncio.timeout(300):
+            await registrar.start([drive(drive_id=each) for each in ids])
+        metastore.delay_seconds = 2
+        if cause == "lost lease":
+            await metastore.lease_revoke(registrar._lease)
+        elif cause == "changed drives":
+            registrar.update([drive(drive_id=each, condition="full") for each in ids])
+        await clock.sleep(300)
+        keys = [node_key(node().name), *map(drive_key, ids)]
+        first = await metastore.get_many(keys)
+        assert all(first)
+        await clock.sleep(100)
+        assert await metastore.get_many(keys) == first
+        await registrar.close()
+        await metastore.close()
+
+    loop = VirtualLoop()
+    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        runner.run(scenario(Process(0, "node", loop)))
+
+
 async def test_node_with_expired_lease_is_removed_and_can_register_again() -> None:
     clock = SystemClock()
     metastore = MemoryMetastore(clock)
