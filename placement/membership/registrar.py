@@ -83,6 +83,7 @@ class NodeRegistrar:
         self._cluster_id = cluster_id
         self._cluster: tuple[Compare, ...] = ()
         self._lease = 0
+        self._is_failing = False
         self._is_conflict_published = False
         self._wanted: dict[DriveId, DriveRecord] = {}
         self._published: set[DriveId] = set()
@@ -152,7 +153,7 @@ class NodeRegistrar:
         await run_until_first_ends(work(), self._keep_lease_alive())
 
     async def _keep_lease_alive(self) -> None:
-        """Renew the lease forever. After a failure, request a round, which retries and logs.
+        """Renew the lease forever. After a failure, request a round, which tries again.
 
         Only a round may replace the lease: a record written without one would never expire.
         """
@@ -161,8 +162,16 @@ class NodeRegistrar:
             if self._lease:
                 try:
                     await self._metastore.lease_keep_alive(self._lease)
-                except LeaseNotFound, MetastoreUnavailable:
+                except LeaseNotFound:
                     self._changed.set()
+                except MetastoreUnavailable as error:
+                    self._log_once_per_outage(error)
+                    self._changed.set()
+
+    def _log_once_per_outage(self, error: MetastoreUnavailable) -> None:
+        if not self._is_failing:
+            _log.warning("cannot renew the node's registration (retrying): %s", error)
+        self._is_failing = True
 
     def _pause_until_renewal(self) -> float:
         return pause_until_tick(self._clock.monotonic(), self._lease_seconds / 3)
@@ -173,7 +182,8 @@ class NodeRegistrar:
         while self._changed.is_set():  # set again if a round could not write everything
             self._changed.clear()
             try:
-                await self._renew_lease_and_records()
+                await self._check_lease()
+                await self._write_records()
             except NameTaken as error:
                 if self._clock.monotonic() >= report_at:
                     await self._publish_name_conflict(error.conflict)
@@ -181,39 +191,45 @@ class NodeRegistrar:
                 self._changed.set()
 
     async def _stay_registered(self) -> None:
-        is_failing, checked_at = False, -math.inf
+        checked_at = -math.inf
         while True:
             await wait_at_most(self._pause_until_renewal(), self._changed.wait())
             now = self._clock.monotonic()
             is_due = self._changed.is_set()
             self._changed.clear()
             try:
+                if is_due:
+                    await self._check_lease()
                 if is_due or not self._watch.can_skip_poll(checked_at):
-                    await self._renew_lease_and_records()
+                    await self._write_records()
                     checked_at = now
-                if is_failing:
-                    is_failing = False
+                if self._is_failing and is_due:
+                    self._is_failing = False
                     _log.warning("renewing the node's registration works again")
             except MetastoreUnavailable as error:
-                if not is_failing:  # Log once per outage.
-                    _log.warning("cannot renew the node's registration (retrying): %s", error)
-                is_failing = True
+                self._log_once_per_outage(error)
                 await self._clock.sleep(0.5)
                 self._changed.set()
             except MembershipError as error:
                 self.failed.set_exception(error)
                 return
 
-    async def _renew_lease_and_records(self) -> None:
-        """Renew or replace the lease, then write any missing or outdated records."""
-        if self._cluster_id:
-            self._cluster = (await cluster_id_condition(self._metastore, self._cluster_id),)
+    async def _check_lease(self) -> None:
+        """Renew the lease now, or forget it if it has expired."""
         if self._lease:
             try:
                 await self._metastore.lease_keep_alive(self._lease)
             except LeaseNotFound:
-                _log.warning("the node's lease has expired; registering again")
-                self._lease = 0
+                self._forget_expired_lease()
+
+    def _forget_expired_lease(self) -> None:
+        _log.warning("the node's lease has expired; registering again")
+        self._lease = 0
+
+    async def _write_records(self) -> None:
+        """Get a lease if there is none, then write any missing or outdated records."""
+        if self._cluster_id:
+            self._cluster = (await cluster_id_condition(self._metastore, self._cluster_id),)
         if not self._lease:
             self._lease = await self._metastore.lease_grant(self._lease_seconds)
         try:
@@ -222,7 +238,7 @@ class NodeRegistrar:
             else:
                 self._changed.set()
         except LeaseNotFound:
-            self._lease = 0
+            self._forget_expired_lease()
             self._changed.set()
 
     async def _write_node(self) -> bool:

@@ -231,6 +231,35 @@ def test_node_stays_registered_when_its_writes_take_longer_than_its_lease(cause)
         runner.run(scenario(Process(0, "node", loop)))
 
 
+def test_idle_node_renews_three_times_per_lease_and_logs_a_single_failure(caplog):
+    class FailsOnce(MemoryMetastore):
+        renewals = 0
+
+        async def lease_keep_alive(self, lease):
+            self.renewals += 1
+            if self.renewals == 100:
+                raise MetastoreUnavailable("no response")
+            return await super().lease_keep_alive(lease)
+
+    async def scenario(clock):
+        metastore = FailsOnce(clock)
+        registrar = NodeRegistrar(metastore, node(), clock)
+        await registrar.start([drive()])
+        await clock.sleep(301)
+        assert (metastore.renewals, caplog.messages) == (90, [])
+        await clock.sleep(60)
+        assert caplog.messages == [
+            "cannot renew the node's registration (retrying): no response",
+            "renewing the node's registration works again",
+        ]
+        await registrar.close()
+        await metastore.close()
+
+    loop = VirtualLoop()
+    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        runner.run(scenario(Process(0, "node", loop)))
+
+
 async def test_node_with_expired_lease_is_removed_and_can_register_again() -> None:
     clock = SystemClock()
     metastore = MemoryMetastore(clock)
