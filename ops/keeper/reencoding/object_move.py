@@ -5,6 +5,7 @@ group that another record has already moved is shared instead. A leased base rec
 that are finished, until the object's record takes them over. A concurrent write wins.
 """
 
+import asyncio
 import contextlib
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
@@ -55,12 +56,10 @@ from placement.metastore.interface import (
 )
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.progress import note_progress
+from placement.runtime.supervised_tasks import cancel_and_wait
 
 LEASE_SECONDS = 600
-LEASE_RENEW_INTERVAL_SECONDS = 60.0
-"""How often the lease is renewed during a copy. The time that is left suffices for the largest
-blob.
-"""
+_LEASE_RENEW_INTERVAL_SECONDS = 60.0
 
 DAMAGE_MARK_COMPARES_MAX = 64
 """The most skipped-drive markers that a transaction checks. Beyond it, it checks one per drive."""
@@ -87,7 +86,8 @@ class ObjectMove:
         self._randomness = randomness
         self._holder_key = keys.append_base_key(randomness.token(16))
         self._held: ObjectRecord | None = None
-        self._lease, self._renewed_at = 0, 0.0
+        self._lease = 0
+        self._renewals: asyncio.Task[None] | None = None
         self._staged: list[StagedBlob] = []
         """The blobs that no transaction has named yet."""
         self._stored: list[StoredBlob] = []
@@ -145,6 +145,7 @@ class ObjectMove:
 
     async def close(self) -> None:
         """Free whatever the object has not taken over. On failure, the sweep does."""
+        await cancel_and_wait(self._renewals)
         await self._discard_staged()
         with contextlib.suppress(LeaseNotFound, MetastoreUnavailable):
             if self._lease:
@@ -202,15 +203,13 @@ class ObjectMove:
         if len(layer.parts) > 1 or has_manifest:
             group = GroupId(self._randomness.token(16))
             reference = keys.group_reference_key(group, self._holder_key)
-            await self._metastore.txn(Txn((), (Put(reference, b"", await self._renew_lease()),)))
+            await self._metastore.txn(Txn((), (Put(reference, b"", await self._ensure_lease()),)))
 
         async def store(staged: StagedBlob, described: ObjectRecord) -> BlobRef:
             self._staged.append(staged)
             envelope = encode(replace(described, group=staged.group, group_owner=b""))
             self._stored.append(await self._objects.commit(staged, owner_key, envelope))
             note_progress()
-            if self._lease:
-                await self._renew_lease()
             return staged.ref
 
         async def store_manifest(listed: Sequence[PartRef]) -> BlobRef:
@@ -250,7 +249,7 @@ class ObjectMove:
 
     async def _hold(self, copy: ObjectRecord, txn: Txn, below: AppendPlan) -> bool:
         """Commit a group that is not the object's last."""
-        lease, held = await self._renew_lease(), appends.plan_keeping_all(b"", copy).base
+        lease, held = await self._ensure_lease(), appends.plan_keeping_all(b"", copy).base
         assert held is not None
         txn = _extend(
             txn, (), [Put(keys.group_reference_key(held.group, self._holder_key), b"", lease)]
@@ -283,21 +282,29 @@ class ObjectMove:
             self._staged = staged
         return is_done
 
-    async def _renew_lease(self) -> int:
+    async def _ensure_lease(self) -> int:
         """Return the lease that protects the new blobs. If it has expired, the next commit fails."""
-        now = self._clock.monotonic()
         if not self._lease:
-            self._lease, self._renewed_at = await self._metastore.lease_grant(LEASE_SECONDS), now
-        elif now - self._renewed_at >= LEASE_RENEW_INTERVAL_SECONDS:
-            with contextlib.suppress(LeaseNotFound):
-                await self._metastore.lease_keep_alive(self._lease)
-            self._renewed_at = now
+            self._lease = await self._metastore.lease_grant(LEASE_SECONDS)
+            self._renewals = asyncio.create_task(self._renew_until_expired())
         return self._lease
+
+    async def _renew_until_expired(self) -> None:
+        with contextlib.suppress(LeaseNotFound):
+            await keep_lease_alive(self._metastore, self._lease, self._clock)
 
     async def _discard_staged(self) -> None:
         staged, self._staged, self._stored = self._staged, [], []
         for one in staged:
             await self._objects.discard(one)
+
+
+async def keep_lease_alive(metastore: Metastore, lease: int, clock: Clock) -> None:
+    """Renew a lease during a copy, in which one part can outlast it. Raise LeaseNotFound."""
+    while True:
+        await clock.sleep(_LEASE_RENEW_INTERVAL_SECONDS)
+        with contextlib.suppress(MetastoreUnavailable):  # the lease outlasts several attempts
+            await metastore.lease_keep_alive(lease)
 
 
 async def commit_record(metastore: Metastore, put: Put, txn: Txn) -> bool:

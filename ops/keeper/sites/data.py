@@ -41,10 +41,7 @@ from gateway.metadata.records import (
 )
 from gateway.metadata.transactions.blob_groups import group_unclaimed_compare
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from ops.keeper.reencoding.object_move import (
-    LEASE_RENEW_INTERVAL_SECONDS,
-    LEASE_SECONDS,
-)
+from ops.keeper.reencoding.object_move import LEASE_SECONDS, keep_lease_alive
 from ops.keeper.sites.parts import PartsCopy
 from ops.keeper.sites.primary import Primary, PrimaryBlob
 from ops.keeper.sites.versions import DataCommit
@@ -165,7 +162,8 @@ class DataCopier:
             copy = PartsCopy(self._context, owner_key, record, stage, lease)
             try:
                 return await run_until_first_ends(
-                    self._copy_parts(copy, parts, earlier, publish), self._keep_alive(lease)
+                    self._copy_parts(copy, parts, earlier, publish),
+                    keep_lease_alive(self._metastore, lease, self._context.clock),
                 )
             finally:
                 with suppress(LeaseNotFound, MetastoreUnavailable):  # then it expires
@@ -185,12 +183,6 @@ class DataCopier:
         except Exception:
             await copy.discard()
             raise
-
-    async def _keep_alive(self, lease: int) -> None:
-        while True:
-            await self._context.clock.sleep(LEASE_RENEW_INTERVAL_SECONDS)
-            with suppress(MetastoreUnavailable):  # the lease outlasts several attempts
-                await self._metastore.lease_keep_alive(lease)
 
 
 async def publish_blob(

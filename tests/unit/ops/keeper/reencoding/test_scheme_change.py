@@ -233,6 +233,23 @@ class CopyHook:
         return staged
 
 
+async def test_object_moves_although_one_part_takes_longer_than_the_lease(service):
+    async def copy_slowly():
+        for _ in range(20):
+            service.rig.clock.seconds += object_move.LEASE_SECONDS / 10
+            await asyncio.sleep(0.001)
+
+    upload = await service.create()
+    parts = [(n, await service.part(upload, n, bytes([n]) * 20_000)) for n in (1, 2)]
+    await service.complete(upload, parts)
+    before = await service.record()
+    await with_rules(service, to_cold())
+    CopyHook(service, copy_slowly)
+    await run_full_pass(lifecycle_job(service), service)
+    await assert_moved(service, before)
+    await assert_no_leaks(service)
+
+
 async def test_concurrent_write_wins_over_a_transition(service: Service) -> None:
     await service.call("PutObject", "PUT", "key", BODY)
     await with_rules(service, to_cold())
