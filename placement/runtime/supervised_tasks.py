@@ -63,15 +63,21 @@ async def gather_all[T](awaitables: Iterable[Awaitable[T]]) -> list[T]:
 
 
 async def run_until_first_ends(*works: Awaitable[object]) -> None:
-    """Run all jobs until one ends, wait for the others to clean up, and raise its error."""
+    """Run all jobs until one ends, wait for the others to clean up, and raise its error.
+
+    Raise RuntimeError if something else cancelled that job, which must not look like success.
+    """
     tasks = [asyncio.ensure_future(work) for work in works]
     try:
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     finally:
         outcomes = await cancel_all(tasks)
     for outcome in outcomes:
         if isinstance(outcome, Exception):
             raise outcome
+    for task in ended:
+        if task.cancelled():
+            raise RuntimeError(f"a job was cancelled unexpectedly: {task!r}")
 
 
 def is_being_cancelled() -> bool:

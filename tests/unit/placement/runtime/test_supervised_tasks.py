@@ -92,13 +92,16 @@ async def test_drive_polling_resumes_after_an_unexpected_error(
         await eventually_async(lambda: fault.calls > 2)
 
 
-async def test_node_deregisters_even_if_its_registration_task_failed() -> None:
+@pytest.mark.parametrize(
+    ("raised", "reported"), [(KeyError, KeyError), (asyncio.CancelledError, RuntimeError)]
+)
+async def test_node_deregisters_even_if_its_registration_task_failed(raised, reported) -> None:
     class Breaks(MemoryMetastore):
         breaks = False
 
         async def lease_keep_alive(self, lease: int) -> int:
             if self.breaks:
-                raise KeyError("nobody expected this")
+                raise raised("nobody expected this")
             return await super().lease_keep_alive(lease)
 
     metastore = Breaks(SystemClock())
@@ -109,8 +112,19 @@ async def test_node_deregisters_even_if_its_registration_task_failed() -> None:
     await eventually_async(registrar.failed.done)
     await registrar.close()
     assert await metastore.get_many([node_key("n1:9100")]) == (None,)
-    with pytest.raises(KeyError):
+    with pytest.raises(reported):
         registrar.failed.result()
+
+
+async def test_node_does_not_start_after_a_stray_cancellation_of_its_registration() -> None:
+    class Cancels(MemoryMetastore):
+        async def lease_grant(self, seconds: int) -> int:
+            raise asyncio.CancelledError
+
+    registrar = NodeRegistrar(Cancels(SystemClock()), node(), SystemClock())
+    with pytest.raises(RuntimeError, match="cancelled"):
+        await registrar.start([drive()])
+    await registrar.close()
 
 
 async def test_task_group_raises_only_after_all_tasks_finish() -> None:
