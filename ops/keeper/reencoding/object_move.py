@@ -56,7 +56,7 @@ from placement.metastore.interface import (
 )
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.progress import note_progress
-from placement.runtime.supervised_tasks import cancel_and_wait
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 
 LEASE_SECONDS = 600
 _LEASE_RENEW_INTERVAL_SECONDS = 60.0
@@ -286,11 +286,13 @@ class ObjectMove:
         """Return the lease that protects the new blobs. If it has expired, the next commit fails."""
         if not self._lease:
             self._lease = await self._metastore.lease_grant(LEASE_SECONDS)
-            self._renewals = asyncio.create_task(self._renew_until_expired())
+            self._renewals = start_restarting_task(
+                self._renew_lease, self._clock, "re-encoding lease"
+            )
         return self._lease
 
-    async def _renew_until_expired(self) -> None:
-        with contextlib.suppress(LeaseNotFound):
+    async def _renew_lease(self) -> None:
+        with contextlib.suppress(LeaseNotFound):  # the next commit fails
             await keep_lease_alive(self._metastore, self._lease, self._clock)
 
     async def _discard_staged(self) -> None:

@@ -233,7 +233,17 @@ class CopyHook:
         return staged
 
 
-async def test_object_moves_although_one_part_takes_longer_than_the_lease(service):
+@pytest.mark.parametrize("error", [None, KeyError("nobody expected this")])
+async def test_object_moves_although_one_part_takes_longer_than_the_lease(
+    service, error, monkeypatch, caplog
+):
+    renew, errors = service.rig.memory.lease_keep_alive, [error] if error else []
+
+    async def fail_once(lease):
+        if errors:
+            raise errors.pop()
+        return await renew(lease)
+
     async def copy_slowly():
         for _ in range(20):
             service.rig.clock.seconds += object_move.LEASE_SECONDS / 10
@@ -245,7 +255,9 @@ async def test_object_moves_although_one_part_takes_longer_than_the_lease(servic
     before = await service.record()
     await with_rules(service, to_cold())
     CopyHook(service, copy_slowly)
+    monkeypatch.setattr(service.rig.memory, "lease_keep_alive", fail_once)
     await run_full_pass(lifecycle_job(service), service)
+    assert ("nobody expected this" in caplog.text) == bool(error)
     await assert_moved(service, before)
     await assert_no_leaks(service)
 
