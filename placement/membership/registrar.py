@@ -203,7 +203,7 @@ class NodeRegistrar:
                 if is_due or not self._watch.can_skip_poll(checked_at):
                     await self._write_records()
                     checked_at = now
-                if self._is_failing and is_due:
+                if self._is_failing and not self._changed.is_set():  # set by every failure
                     self._is_failing = False
                     _log.warning("renewing the node's registration works again")
             except MetastoreUnavailable as error:

@@ -260,6 +260,46 @@ def test_idle_node_renews_three_times_per_lease_and_logs_a_single_failure(caplog
         runner.run(scenario(Process(0, "node", loop)))
 
 
+@pytest.mark.parametrize("is_starting", [True, False])
+def test_renewals_that_fail_during_a_slow_write_are_logged_as_one_outage(is_starting, caplog):
+    class Struggles(MemoryMetastore):
+        write_seconds = failures = 0
+
+        async def txn(self, txn):
+            await asyncio.sleep(self.write_seconds)
+            return await super().txn(txn)
+
+        async def lease_keep_alive(self, lease):
+            if self.failures:
+                self.failures -= 1
+                raise MetastoreUnavailable("no response")
+            return await super().lease_keep_alive(lease)
+
+    async def scenario(clock):
+        metastore = Struggles(clock)
+        registrar = NodeRegistrar(metastore, node(), clock)
+        if is_starting:
+            metastore.write_seconds, metastore.failures = 4, 1
+            await registrar.start([drive()])
+        else:
+            await registrar.start([])
+            metastore.write_seconds = 4
+            registrar.update([drive()])
+            await clock.sleep(1)
+            metastore.failures = 4
+        await clock.sleep(30)
+        assert caplog.messages == [
+            "cannot renew the node's registration (retrying): no response",
+            "renewing the node's registration works again",
+        ]
+        await registrar.close()
+        await metastore.close()
+
+    loop = VirtualLoop()
+    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        runner.run(scenario(Process(0, "node", loop)))
+
+
 async def test_node_with_expired_lease_is_removed_and_can_register_again() -> None:
     clock = SystemClock()
     metastore = MemoryMetastore(clock)
