@@ -31,7 +31,8 @@ class Prometheus:
     targets: list[str]
     rules: Path | None = None
     job: str = "ostraka"
-    interval_seconds: float = 1.0
+    interval_seconds: float = 2.5
+    """This is also the timeout of a scrape, which can take over a second on a busy machine."""
     process: subprocess.Popen[bytes] | None = None
     url: str = ""
     _log: Path = field(init=False)
