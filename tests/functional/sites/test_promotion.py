@@ -5,7 +5,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
@@ -75,6 +75,7 @@ def switch_under_load(
     assert outcome(s3.delete_object, Bucket="data", Key="last") == "SiteIsReadOnly"
 
 
+@pytest.mark.timeout(300)
 def test_a_planned_switch_and_the_way_back_lose_nothing(tmp_path: Path) -> None:
     with two_sites(tmp_path) as sites:
         key = create_application(sites.first, "app")
@@ -83,14 +84,21 @@ def test_a_planned_switch_and_the_way_back_lose_nothing(tmp_path: Path) -> None:
         url = sites.first.client().generate_presigned_url(
             "put_object", {"Bucket": "data", "Key": "slow"}
         )
+        pieces = [bytes(1024)] * 32
 
         def switch_during_upload() -> Iterator[bytes]:
-            yield b"a"
-            switch_under_load(sites, sites.first, sites.second, key)
-            yield b"b"
+            """Keep sending during the switch, because a stalled upload times out."""
+            yield pieces.pop()
+            with ThreadPoolExecutor(1) as pool:
+                switch = pool.submit(switch_under_load, sites, sites.first, sites.second, key)
+                while wait([switch], timeout=10).not_done:
+                    yield pieces.pop()
+                switch.result()
+            yield b"".join(pieces)
 
+        headers = {"content-length": str(sum(map(len, pieces)))}
         slow = httpx.put(
-            url, content=switch_during_upload(), headers={"content-length": "2"}, trust_env=False
+            url, content=switch_during_upload(), headers=headers, timeout=60, trust_env=False
         )
         assert "SiteIsReadOnly" in slow.text
         assert "cannot undo deletes" in sites.first.run_admin("site", "status").output
