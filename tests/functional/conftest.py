@@ -4,6 +4,8 @@ import contextlib
 import datetime
 import itertools
 import os
+import shutil
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -24,6 +26,8 @@ from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, served,
 
 PREVIOUS_RELEASE = "5d71307a"
 PROXY = "127.0.0.2"
+MEMORY = Path("/dev/shm")
+MEMORY_FREE_BYTES_MIN = 1 << 30
 _numbers = itertools.count(1)
 
 
@@ -147,6 +151,17 @@ def error_of(call: Any, **arguments: Any) -> tuple[str, int]:
 def directory(tmp_path: Path) -> Path:
     """A path at which a test can create its own store."""
     return tmp_path / "data"
+
+
+@pytest.fixture
+def scratch(tmp_path: Path) -> Iterator[Path]:
+    """A temporary directory, in memory if there is room, for tests that a busy disk would disturb.
+
+    For example, flushing and deleting the 1,600 files of an archived store can take ten seconds.
+    """
+    has_room = MEMORY.is_dir() and shutil.disk_usage(MEMORY).free >= MEMORY_FREE_BYTES_MIN
+    with tempfile.TemporaryDirectory(dir=MEMORY if has_room else tmp_path) as name:
+        yield Path(name)
 
 
 @pytest.fixture(scope="module")

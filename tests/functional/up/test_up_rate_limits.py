@@ -49,8 +49,9 @@ def measure_rate(
 
 @pytest.mark.faults
 @pytest.mark.timeout(240)
-def test_limits_hold_on_three_machines(tmp_path: Path) -> None:
-    with killed_at_the_end(new_machines(tmp_path, 3)) as machines:
+def test_limits_hold_on_three_machines(scratch: Path) -> None:
+    """Uploads and the exchange of demands wait for flushes, so a busy disk would set the rates."""
+    with killed_at_the_end(new_machines(scratch, 3)) as machines:
         start_cluster(machines)
         first, _, third = machines
         credentials = json.loads((first.state / "credentials.json").read_text())
@@ -65,7 +66,7 @@ def test_limits_hold_on_three_machines(tmp_path: Path) -> None:
         assert rate == pytest.approx(BYTES_PER_SECOND, rel=0.2)
 
         def uploads_reach_the_limit() -> bool:
-            """Slow flushes can keep uploads below the limit for a while, but never above it."""
+            """A busy machine can keep uploads below the limit for a while, but never above it."""
             rate = measure_rate(machines, keys, "PUT", "/bytes/key", body) * OBJECT_SIZE_BYTES
             assert rate <= 1.2 * BYTES_PER_SECOND
             return rate >= 0.8 * BYTES_PER_SECOND

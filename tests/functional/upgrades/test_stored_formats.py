@@ -2,8 +2,6 @@
 
 import json
 import shutil
-import tempfile
-from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -39,20 +37,6 @@ FAST_SWEEP = {
 }
 EXTENDED_ARCHIVES = ("format-6.tar.xz", "format-7.tar.xz")
 SAMPLED_STEPS = 12
-MEMORY = Path("/dev/shm")
-MEMORY_FREE_BYTES_MIN = 1 << 30
-
-
-@pytest.fixture
-def scratch(tmp_path: Path) -> Iterator[Path]:
-    """A temporary directory, in memory if there is room.
-
-    An archived store has 100 MB in 1,600 files and directories. On a busy disk, flushing and
-    deleting one copy takes ten seconds.
-    """
-    has_room = MEMORY.is_dir() and shutil.disk_usage(MEMORY).free >= MEMORY_FREE_BYTES_MIN
-    with tempfile.TemporaryDirectory(dir=MEMORY if has_room else tmp_path) as name:
-        yield Path(name)
 
 
 def is_fully_scanned(store: StoreProcess) -> bool:
