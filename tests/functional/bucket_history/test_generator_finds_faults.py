@@ -24,6 +24,8 @@ FAULTS = {
     "repair-drops-parts": (8053, r"record repair: .*'parts'"),
 }
 """For each fault, a seed that reaches it and the violation. Changed steps can need other seeds."""
+NO_METADATA_SNAPSHOTS = {"ops.keeper.metadata_snapshots.FIRST_RUN_INTERVAL_DIVISOR": 1}
+"""Delays the first snapshot by ten minutes. A slow run would otherwise repair exactly from it."""
 
 
 class FaultFound(Exception):
@@ -51,5 +53,8 @@ class FaultyBucket(Bucket):
 def test_the_generator_finds_the_faults_of_an_earlier_release(tmp_path: Path, fault: str) -> None:
     release = extract_release(RELEASE, tmp_path / "release", *PACKAGES)
     steps = [step for step in ALL_STEPS if step is not reencode]
-    with generator_store(tmp_path, {}, release) as store, pytest.raises(FaultFound):
+    with (
+        generator_store(tmp_path, NO_METADATA_SNAPSHOTS, release) as store,
+        pytest.raises(FaultFound),
+    ):
         run_steps(FaultyBucket(store, *FAULTS[fault]), steps, rounds=1)
