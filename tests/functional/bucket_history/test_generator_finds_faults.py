@@ -24,7 +24,7 @@ FAULTS = {
     "repair-drops-parts": (8053, r"record repair: .*'parts'"),
 }
 """For each fault, a seed that reaches it and the violation. Changed steps can need other seeds."""
-NO_METADATA_SNAPSHOTS = {"ops.keeper.metadata_snapshots.FIRST_RUN_INTERVAL_DIVISOR": 1}
+NO_METADATA_SNAPSHOTS = {"ops.keeper.metadata_snapshots.FIRST_RUN_INTERVAL_DIVISOR": 1.0}
 """Delays the first snapshot by ten minutes. A slow run would otherwise repair exactly from it."""
 
 
